@@ -64,7 +64,7 @@ soak: services ## chaos tests: cut connections, killed processes, restarted serv
 
 .PHONY: model
 model: ## check the receiver's rules with the model checker spin
-	model/run
+	test/model/run
 
 # The words of atomic operations, and an int, are smaller on 386 and on arm.
 .PHONY: narrow

@@ -3,17 +3,14 @@ module github.com/idem-go/idem/examples
 go 1.26.0
 
 require (
-	github.com/gin-gonic/gin v1.12.0
 	github.com/idem-go/idem v0.1.0
 	github.com/idem-go/idem/adapters/idemamqp v0.1.0
 	github.com/idem-go/idem/adapters/idemnats v0.1.0
 	github.com/idem-go/idem/adapters/idemotel v0.1.0
-	github.com/idem-go/idem/adapters/idemredis v0.1.0
 	github.com/idem-go/idem/idemstore/pgstore v0.1.0
 	github.com/idem-go/idem/idemstore/redisstore v0.1.0
 	github.com/idem-go/idem/idemstore/sqlstore v0.1.0
 	github.com/jackc/pgx/v5 v5.13.0
-	github.com/labstack/echo/v4 v4.16.6
 	github.com/nats-io/nats-server/v2 v2.15.2
 	github.com/nats-io/nats.go v1.55.0
 	github.com/prometheus/client_golang v1.23.2
@@ -28,44 +25,18 @@ require (
 )
 
 require (
-	github.com/bytedance/gopkg v0.1.3 // indirect
-	github.com/bytedance/sonic v1.15.0 // indirect
-	github.com/bytedance/sonic/loader v0.5.0 // indirect
-	github.com/cloudwego/base64x v0.1.6 // indirect
 	github.com/davecgh/go-spew v1.1.1 // indirect
 	github.com/eapache/go-resiliency v1.7.0 // indirect
-	github.com/gabriel-vasile/mimetype v1.4.12 // indirect
-	github.com/gin-contrib/sse v1.1.0 // indirect
-	github.com/go-playground/locales v0.14.1 // indirect
-	github.com/go-playground/universal-translator v0.18.1 // indirect
-	github.com/go-playground/validator/v10 v10.30.1 // indirect
-	github.com/goccy/go-json v0.10.5 // indirect
-	github.com/goccy/go-yaml v1.19.2 // indirect
 	github.com/hashicorp/go-uuid v1.0.3 // indirect
 	github.com/jcmturner/aescts/v2 v2.0.0 // indirect
 	github.com/jcmturner/dnsutils/v2 v2.0.0 // indirect
 	github.com/jcmturner/gofork v1.7.6 // indirect
 	github.com/jcmturner/gokrb5/v8 v8.4.4 // indirect
 	github.com/jcmturner/rpc/v2 v2.0.3 // indirect
-	github.com/json-iterator/go v1.1.12 // indirect
-	github.com/klauspost/cpuid/v2 v2.4.0 // indirect
-	github.com/labstack/gommon v0.5.0 // indirect
-	github.com/leodido/go-urn v1.4.0 // indirect
-	github.com/mattn/go-colorable v0.1.15 // indirect
-	github.com/modern-go/concurrent v0.0.0-20180306012644-bacd9c7ef1dd // indirect
-	github.com/modern-go/reflect2 v1.0.2 // indirect
-	github.com/pelletier/go-toml/v2 v2.2.4 // indirect
 	github.com/pierrec/lz4/v4 v4.1.33 // indirect
-	github.com/quic-go/qpack v0.6.0 // indirect
-	github.com/quic-go/quic-go v0.59.0 // indirect
 	github.com/rcrowley/go-metrics v0.0.0-20250401214520-65e299d6c5c9 // indirect
-	github.com/twitchyliquid64/golang-asm v0.15.1 // indirect
 	github.com/twmb/franz-go/pkg/kmsg v1.15.1 // indirect
-	github.com/ugorji/go/codec v1.3.1 // indirect
-	github.com/valyala/bytebufferpool v1.0.0 // indirect
-	github.com/valyala/fasttemplate v1.2.2 // indirect
-	go.mongodb.org/mongo-driver/v2 v2.5.0 // indirect
-	golang.org/x/arch v0.22.0 // indirect
+	github.com/xdg-go/scram v1.2.0 // indirect
 	golang.org/x/net v0.63.0 // indirect
 )
 
@@ -75,13 +46,10 @@ require (
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	github.com/dustin/go-humanize v1.1.0 // indirect
-	github.com/go-chi/chi/v5 v5.5.0
 	github.com/go-logr/logr v1.4.3 // indirect
 	github.com/go-logr/stdr v1.2.2 // indirect
 	github.com/google/go-tpm v0.9.8 // indirect
 	github.com/google/uuid v1.6.0 // indirect
-	github.com/idem-go/idem/adapters/idemecho v0.1.0
-	github.com/idem-go/idem/adapters/idemgin v0.1.0
 	github.com/jackc/pgpassfile v1.0.0 // indirect
 	github.com/jackc/pgservicefile v0.0.0-20240606120523-5a60cdf6a761 // indirect
 	github.com/jackc/puddle/v2 v2.2.3 // indirect
@@ -123,12 +91,7 @@ replace (
 	github.com/idem-go/idem/adapters/idemamqp => ../adapters/idemamqp
 	github.com/idem-go/idem/adapters/idemnats => ../adapters/idemnats
 	github.com/idem-go/idem/adapters/idemotel => ../adapters/idemotel
-	github.com/idem-go/idem/adapters/idemredis => ../adapters/idemredis
 	github.com/idem-go/idem/idemstore/pgstore => ../idemstore/pgstore
 	github.com/idem-go/idem/idemstore/redisstore => ../idemstore/redisstore
 	github.com/idem-go/idem/idemstore/sqlstore => ../idemstore/sqlstore
 )
-
-replace github.com/idem-go/idem/adapters/idemgin => ../adapters/idemgin
-
-replace github.com/idem-go/idem/adapters/idemecho => ../adapters/idemecho

@@ -15,7 +15,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 )
 
-// What commits and what rolls back is tested on PostgreSQL, in examples/routers.
+// What commits and what rolls back is tested on PostgreSQL, in test/routers.
 
 func newEndpoint(t *testing.T) *idemhttp.Endpoint {
 	runner := &idemstore.ClaimFirst{Store: idemstore.NewMemory()}

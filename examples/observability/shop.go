@@ -16,11 +16,11 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/adapters/idemotel"
-	"github.com/idem-go/idem/examples/internal/link"
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/redisstore"
 	"github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/internal/link"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/redis/go-redis/v9"
 )

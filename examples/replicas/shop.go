@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/idem-go/idem/examples/internal/link"
+	"github.com/idem-go/idem/internal/link"
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 

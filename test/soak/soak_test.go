@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
-	"github.com/idem-go/idem/examples/internal/link"
+	"github.com/idem-go/idem/internal/link"
 	"github.com/stretchr/testify/require"
 )
 

@@ -1,8 +1,8 @@
 // Mutants proves that the rules of a package are tested: it breaks each of them in the
 // source, and the package's tests must then fail.
 //
-//	cd idemhttp && go run ../internal/mutants         breaks every rule of mutants.txt
-//	cd idemhttp && go run ../internal/mutants replay  only those that match a regexp
+//	cd idemhttp && go run ../tools/mutants         breaks every rule of mutants.txt
+//	cd idemhttp && go run ../tools/mutants replay  only those that match a regexp
 //
 // A rule in the list has its name, the file, the text to remove and the text to put in
 // its place:

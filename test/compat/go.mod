@@ -1,20 +1,20 @@
-module github.com/idem-go/idem/compat
+module github.com/idem-go/idem/test/compat
 
 go 1.26.0
 
 require github.com/idem-go/idem v0.1.0
 
 replace (
-	github.com/idem-go/idem => ..
-	github.com/idem-go/idem/adapters/idemamqp => ../adapters/idemamqp
-	github.com/idem-go/idem/adapters/idemkafka => ../adapters/idemkafka
-	github.com/idem-go/idem/adapters/idemnats => ../adapters/idemnats
-	github.com/idem-go/idem/adapters/idemredis => ../adapters/idemredis
-	github.com/idem-go/idem/adapters/idemsqs => ../adapters/idemsqs
-	github.com/idem-go/idem/adapters/idemwatermill => ../adapters/idemwatermill
-	github.com/idem-go/idem/idemstore/pgstore => ../idemstore/pgstore
-	github.com/idem-go/idem/idemstore/redisstore => ../idemstore/redisstore
-	github.com/idem-go/idem/idemstore/sqlstore => ../idemstore/sqlstore
+	github.com/idem-go/idem => ../..
+	github.com/idem-go/idem/adapters/idemamqp => ../../adapters/idemamqp
+	github.com/idem-go/idem/adapters/idemkafka => ../../adapters/idemkafka
+	github.com/idem-go/idem/adapters/idemnats => ../../adapters/idemnats
+	github.com/idem-go/idem/adapters/idemredis => ../../adapters/idemredis
+	github.com/idem-go/idem/adapters/idemsqs => ../../adapters/idemsqs
+	github.com/idem-go/idem/adapters/idemwatermill => ../../adapters/idemwatermill
+	github.com/idem-go/idem/idemstore/pgstore => ../../idemstore/pgstore
+	github.com/idem-go/idem/idemstore/redisstore => ../../idemstore/redisstore
+	github.com/idem-go/idem/idemstore/sqlstore => ../../idemstore/sqlstore
 )
 
 require (
