@@ -21,26 +21,31 @@ type chunk struct {
 
 // serve forwards one connection until both sides have closed it, or ctx ends.
 func (p *Proxy) serve(ctx context.Context, client net.Conn) {
+	defer client.Close()
 	server, err := new(net.Dialer).DialContext(ctx, "tcp", p.target)
 	if err != nil {
-		_ = client.Close()
 		return
 	}
+	forwarding, stop := context.WithCancel(ctx)
+	defer stop()
+	e := &exchange{proxy: p, stop: stop}
 	done := make(chan struct{}, 2)
-	p.spawn(func() { p.forward(ctx, server, client, &p.toServer); done <- struct{}{} })
-	p.spawn(func() { p.forward(ctx, client, server, &p.toClient); done <- struct{}{} })
+	p.spawn(func() { p.forward(forwarding, server, client, &p.toServer, e.request); done <- struct{}{} })
+	p.spawn(func() { p.forward(forwarding, client, server, &p.toClient, e.response); done <- struct{}{} })
 	for range cap(done) {
 		select {
 		case <-done:
-		case <-ctx.Done():
+		case <-forwarding.Done():
 		}
 	}
-	_ = client.Close()
 	_ = server.Close()
+	if e.silent.Load() {
+		<-ctx.Done()
+	}
 }
 
-// forward delivers the data of one direction, and then its end.
-func (p *Proxy) forward(ctx context.Context, to, from net.Conn, g *gate) {
+// forward delivers the data of one direction, and then its end. It stops at data that admit refuses.
+func (p *Proxy) forward(ctx context.Context, to, from net.Conn, g *gate, admit func([]byte) bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	chunks := make(chan chunk, maxChunks)
@@ -52,7 +57,7 @@ func (p *Proxy) forward(ctx context.Context, to, from net.Conn, g *gate) {
 			case <-ctx.Done():
 			}
 		}
-		if !g.pass(ctx) {
+		if !g.pass(ctx) || !admit(c.data) {
 			return
 		}
 		if _, err := to.Write(c.data); err != nil {

@@ -1,5 +1,6 @@
 // Package testproxy is a TCP proxy on the loopback interface, for tests and benchmarks. It
-// makes the network between a client and its server slow, or makes it fail.
+// makes the network between a client and its server slow, or makes it fail: as a whole, or at one
+// round trip.
 package testproxy
 
 import (
@@ -21,6 +22,8 @@ type Proxy struct {
 	running  sync.WaitGroup
 
 	toServer, toClient gate
+	roundTrips         atomic.Int64
+	trap               atomic.Pointer[trap] // nil if no fault is waiting
 
 	mu       sync.Mutex
 	refusing bool

@@ -100,3 +100,54 @@ func TestRefuseClosesOldAndNewConnections(t *testing.T) {
 	require.Equal(t, "request", readAll(t, server))
 	require.Equal(t, 3, n.Connections())
 }
+
+// transfer sends text from one end of a connection, and waits for it at the other.
+func transfer(t *testing.T, from, to net.Conn, text string) {
+	_, _ = io.WriteString(from, text)
+	_, err := io.ReadFull(to, make([]byte, len(text)))
+	require.NoError(t, err)
+}
+
+func TestFaultsHitOneRoundTrip(t *testing.T) {
+	for _, fault := range testproxy.Faults() {
+		t.Run(string(fault), func(t *testing.T) {
+			n := newNetwork(t)
+			client, server := n.connect()
+			failed := n.FailAt(2, fault)
+			transfer(t, client, server, "a request")
+			transfer(t, client, server, "in two parts")
+			transfer(t, server, client, "response")
+			require.Equal(t, 1, n.RoundTrips())
+
+			if fault == testproxy.CutResponse || fault == testproxy.SilenceResponse {
+				transfer(t, client, server, "request")
+				_, _ = io.WriteString(server, "lost")
+			} else {
+				_, _ = io.WriteString(client, "lost")
+			}
+			<-failed
+			require.Empty(t, readAll(t, server))
+			if fault.Silent() {
+				require.NoError(t, client.SetReadDeadline(time.Now().Add(50*time.Millisecond)))
+				_, err := client.Read(make([]byte, 1))
+				require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+			} else {
+				require.Empty(t, readAll(t, client))
+			}
+
+			client, server = n.connect()
+			transfer(t, client, server, "request")
+			transfer(t, server, client, "response")
+			require.Equal(t, 3, n.RoundTrips())
+		})
+	}
+}
+
+func TestFailWhenPicksARequest(t *testing.T) {
+	n := newNetwork(t)
+	client, server := n.connect()
+	n.FailWhen(func(request []byte) bool { return string(request) == "commit" }, testproxy.CutRequest)
+	transfer(t, client, server, "begin")
+	sendAll(client, "commit")
+	require.Empty(t, readAll(t, server))
+}
