@@ -1,0 +1,56 @@
+// Package idemdlq lists and redrives dead letters, in the same way on every broker. The function
+// NewDeadLetters of idemamqp, idemkafka, idemnats, idemredis and idemsqs returns a [Queue].
+package idemdlq
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"time"
+)
+
+// ErrRefused is wrapped by the error of a call that the broker can't carry out, or not without the
+// risk of losing a dead letter. The error names the cause. Repeating the call doesn't help.
+var ErrRefused = errors.New("refused")
+
+// Queue is a queue, topic or stream of dead letters. It is safe for concurrent use. Test an
+// implementation with idemtest.TestDeadLetters.
+//
+// Both methods go through the dead letters that exist when they begin, oldest first where the broker
+// has an order. A queue that doesn't exist is an error, and so is a filter that isn't valid.
+type Queue interface {
+	// List yields the dead letters that the filter selects, and leaves them in the queue, also if
+	// the loop ends early. An error is the last item.
+	List(ctx context.Context, filter Filter) iter.Seq2[Letter, error]
+
+	// Redrive moves the dead letters that the filter selects to where they run again, and returns
+	// how many it has moved, also with an error. Unless progress is nil, Redrive calls it for each
+	// of them after the move, one call at a time.
+	//
+	// A dead letter is removed only after the broker has confirmed the new message. So a failure
+	// loses nothing, but may leave a message in both places.
+	Redrive(ctx context.Context, filter Filter, progress func(Letter)) (moved int, err error)
+}
+
+// Letter is a dead letter. A field is zero if neither idem nor the broker has recorded it.
+type Letter struct {
+	// ID names the dead letter for as long as it is in its queue.
+	ID string
+
+	// MessageID is the id that the publisher gave the message, such as that of an outbox. If several
+	// consumer groups reject a message, their dead letters have the same MessageID.
+	MessageID string
+
+	// Origin is where the message was rejected. It begins with the queue, topic or stream. Details
+	// follow after "/" or "@", as in "orders/billing@17".
+	Origin string
+
+	Error      string    // why the message was rejected
+	Deliveries int       // how often the broker had delivered it
+	Time       time.Time // when it became a dead letter
+
+	// Headers has the message's headers as text, without those that describe the dead letter. Of a
+	// repeated header it has one value. A redrive moves the originals.
+	Headers map[string]string
+	Body    []byte
+}

@@ -1,0 +1,27 @@
+package adapter
+
+import (
+	"maps"
+	"strconv"
+
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/idemoutbox"
+)
+
+// NewLetter returns a dead letter with the fields that idem's headers fill. It takes over the map.
+// The adapter adds Time, and MessageID if the broker has a place of its own for it.
+func NewLetter(id string, headers map[string]string, body []byte) idemdlq.Letter {
+	letter := idemdlq.Letter{
+		ID:        id,
+		MessageID: headers[idemoutbox.IDHeader],
+		Origin:    headers[OriginHeader],
+		Error:     headers[ErrorHeader],
+		Headers:   headers,
+		Body:      body,
+	}
+	if deliveries, err := strconv.Atoi(headers[DeliveriesHeader]); err == nil {
+		letter.Deliveries = deliveries
+	}
+	maps.DeleteFunc(headers, func(name, _ string) bool { return IsDeadLetterHeader(name) || name == FirstIDHeader })
+	return letter
+}
