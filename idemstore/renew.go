@@ -23,7 +23,7 @@ type renewal struct {
 // has succeeded for as long as the claim lasts.
 func (r *renewal) start() {
 	r.stopped, r.ended = make(chan struct{}), make(chan struct{})
-	r.timer = time.AfterFunc(r.interval, r.run)
+	r.timer = time.AfterFunc(time.Until(r.since.Add(r.interval)), r.run)
 }
 
 // stop waits for a renewal under way: one that reached the store after a release would write
