@@ -1,9 +1,6 @@
 package idem
 
-import (
-	"context"
-	"time"
-)
+import "context"
 
 // Delivery is one arrival of a message, as an adapter wraps it.
 //
@@ -11,27 +8,12 @@ import (
 // nothing and return nil. They return when ctx ends, even if the broker's client doesn't.
 // All methods may be called from any goroutine. Package idemtest tests these promises.
 //
-// A delivery may have more methods, which a [Receiver] uses if they are there:
+// A delivery may implement more interfaces, which a [Receiver] then uses:
 //
-//	Group() string                // messages of one group are handled one at a time, in order
-//	Header(name string) string    // for the trace context
-//	System() string               // the kind of broker, as OpenTelemetry names it
-//	Last() bool                   // a Requeue could make the broker drop it, so it is retried here
-//	CountsDeliveries() bool       // the broker limits them, so HoldTimeout requeues nothing in an outage
-//	HasDeadLetters() bool         // a Reject that fails is repeated, without another run
-//	RedeliveryKey() string        // failures count by it across redeliveries, if there is no id
-//	Prefetch() int                // the broker's bound on unsettled deliveries, for a warning
-//	WaitContext() context.Context // ends when the delivery is lost: it then stops waiting at once
-//	RunContext() context.Context  // until its end a run may go on, and ack or reject, though it is lost
-//	Postponed(context.Context)    // called before the ack of the outcome Postpone
-//	ReceiverDone()                // called when the Receiver has finished with the delivery
-//	Extend(ctx context.Context) (next time.Duration)
-//
-// Extend is for brokers that deliver a message again if it isn't settled within some time.
-// It asks for more time if that is due, and returns how long to wait before the next call,
-// or 0 if there must be none. It is called until the delivery is settled, or until one run
-// of the handler has lasted longer than the guard's lease. If it returns 0 for a delivery that is
-// lost, that one stops waiting; and if it has a group, the context of its handler ends.
+//   - to describe the message: [Grouper], [HeaderGetter], [SystemNamer], [RedeliveryKeyer]
+//   - to describe the broker: [Prefetcher], [LastReporter], [DeliveryCounter], [DeadLetterer], [BrokerDeadLetterer]
+//   - for deadlines and rebalances: [Extender], [WaitLimiter], [RunLimiter]
+//   - to follow the Receiver: [RunListener], [GroupListener], [PostponeListener], [DoneListener]
 //
 // For a source that acks on receipt, use [AutoAck].
 type Delivery interface {
@@ -53,38 +35,4 @@ type Delivery interface {
 	// Lost reports whether the broker has taken the message back, because a connection
 	// was closed, say. Then it will deliver the message again.
 	Lost() bool
-}
-
-// The optional methods of a Delivery.
-type (
-	grouper          interface{ Group() string }
-	systemNamer      interface{ System() string }
-	lastReporter     interface{ Last() bool }
-	redeliveryKeyer  interface{ RedeliveryKey() string }
-	deliveryCounter  interface{ CountsDeliveries() bool }
-	deadLetterer     interface{ HasDeadLetters() bool }
-	prefetcher       interface{ Prefetch() int }
-	waitLimiter      interface{ WaitContext() context.Context }
-	runLimiter       interface{ RunContext() context.Context }
-	postponeListener interface{ Postponed(context.Context) }
-	doneListener     interface{ ReceiverDone() }
-	extender         interface {
-		Delivery
-		Extend(context.Context) time.Duration
-	}
-)
-
-func isLast(d Delivery) bool {
-	l, ok := d.(lastReporter)
-	return ok && l.Last()
-}
-
-func hasDeadLetters(d Delivery) bool {
-	l, ok := d.(deadLetterer)
-	return ok && l.HasDeadLetters()
-}
-
-func hasGrace(d Delivery) bool {
-	l, ok := d.(runLimiter)
-	return ok && l.RunContext().Err() == nil
 }

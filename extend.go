@@ -10,6 +10,11 @@ import (
 	"github.com/idem-go/idem/internal/logging"
 )
 
+type extender interface {
+	Delivery
+	Extender
+}
+
 // extension calls a delivery's Extend until it is stopped. It also ends when one run of the
 // handler takes longer than a lease, so that a handler that hangs doesn't keep its message
 // forever.

@@ -59,7 +59,7 @@ func (t *task[D]) observe(result Result, reason string, err error) {
 		Result: result, Reason: reason, Err: err, System: "unknown", Name: t.id.Destination, ID: t.id.ID,
 		Attempt: t.run.number, Duration: t.run.took,
 	}
-	if d, ok := Delivery(t.d).(systemNamer); ok {
+	if d, ok := Delivery(t.d).(SystemNamer); ok {
 		e.System = d.System()
 	}
 	if t.run.started.IsZero() {

@@ -105,7 +105,7 @@ func (p *pool[D]) start(d D) {
 		queue := t.id.Destination
 		p.queue.Store(&queue)
 	}
-	if d, ok := Delivery(d).(prefetcher); ok {
+	if d, ok := Delivery(d).(Prefetcher); ok {
 		p.prefetch.Store(int64(d.Prefetch()))
 	}
 	p.held.Add(1)

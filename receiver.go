@@ -155,7 +155,7 @@ func (r *Receiver[D]) group(d D) string {
 	if r.Group != nil {
 		return r.Group(d)
 	}
-	if g, ok := Delivery(d).(grouper); ok {
+	if g, ok := Delivery(d).(Grouper); ok {
 		return g.Group()
 	}
 	return ""

@@ -40,7 +40,7 @@ func (t *task[D]) historyID() Identity {
 	if t.id.ID != "" {
 		return t.id
 	}
-	if d, ok := Delivery(t.d).(redeliveryKeyer); ok {
+	if d, ok := Delivery(t.d).(RedeliveryKeyer); ok {
 		return IDAt(d.RedeliveryKey(), t.id.Destination)
 	}
 	return t.id
@@ -72,6 +72,7 @@ func (t *task[D]) resume() bool {
 
 // backOff waits until the backoff after the latest failure is over.
 func (t *task[D]) backOff() {
+	t.notice.end()
 	t.run.err = nil
 	t.r.monitor().enter(&t.activity, phaseBackingOff)
 	defer t.r.monitor().enter(&t.activity, phaseWaiting)

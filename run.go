@@ -70,7 +70,7 @@ func (t *task[D]) endRun() {
 // of a lost delivery finishes, so that the redelivery is skipped. But when a deadline is missed,
 // the group goes on elsewhere, and a late run would overwrite newer state.
 func (t *task[D]) revocation() context.Context {
-	if d, ok := Delivery(t.d).(runLimiter); ok {
+	if d, ok := Delivery(t.d).(RunLimiter); ok {
 		return d.RunContext()
 	}
 	if t.extension != nil && t.schedule.ticket != nil {

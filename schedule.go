@@ -32,15 +32,15 @@ func (s *schedule) release() {
 	s.settling.release()
 }
 
-// isPinned reports whether the message stays here for as long as it takes.
+// isPinned reports whether the message is retried in memory for as long as it takes.
 func (t *task[D]) isPinned() bool {
-	return t.schedule.ticket != nil || isLast(t.d) || t.outlastsOutage()
-}
-
-// outlastsOutage reports whether a requeue would use up a delivery of a message that isn't to blame.
-func (t *task[D]) outlastsOutage() bool {
-	d, ok := Delivery(t.d).(deliveryCounter)
-	return ok && t.run.transient && t.run.outcome == Unsettled && d.CountsDeliveries()
+	grouped := t.schedule.ticket != nil
+	deadLetters, _ := brokerDeadLetters(t.d)
+	if deadLetters && t.run.number > 0 && !t.run.transient {
+		return grouped && t.run.outcome != Requeue
+	}
+	outage := t.run.transient && t.run.outcome == Unsettled
+	return grouped || isLast(t.d) || outage && (deadLetters || countsDeliveries(t.d))
 }
 
 func (t *task[D]) joinGroup() {
@@ -48,6 +48,9 @@ func (t *task[D]) joinGroup() {
 	t.schedule.groupErr = t.protect("Group", func() { group = t.r.group(t.d) })
 	if group != "" {
 		t.schedule.ticket = t.schedule.groups.join(member{group, t.id})
+		if d, ok := Delivery(t.d).(GroupListener); ok {
+			d.JoinedGroup(group)
+		}
 	}
 }
 
@@ -92,8 +95,9 @@ func (t *task[D]) leaveGroup() {
 // stop, a closed connection and a rebalance take the whole group; a missed deadline doesn't.
 func (t *task[D]) leftAlone() bool {
 	switch t.end.reason {
-	case reasonSelfRequeued, reasonAbandoned:
-		return t.run.number > 0
+	case reasonSelfRequeued, reasonAbandoned, reasonRequested:
+		_, deadLettered := brokerDeadLetters(t.d)
+		return t.run.number > 0 && !deadLettered
 	case reasonLost:
 		return t.extension != nil
 	default:

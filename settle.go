@@ -33,7 +33,7 @@ func (t *task[D]) apply(a action) {
 		t.log(slog.LevelDebug, "idem: duplicate skipped")
 		t.finish(Skipped, reasonDuplicate, t.ack())
 	case actPostpone:
-		if d, ok := Delivery(t.d).(postponeListener); ok {
+		if d, ok := Delivery(t.d).(PostponeListener); ok {
 			d.Postponed(t.handlerCtx)
 		}
 		t.release()

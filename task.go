@@ -25,6 +25,7 @@ type task[D Delivery] struct {
 	activity activity
 	schedule schedule
 	claim    heldClaim
+	notice   runNotice
 	run      run // the latest
 	failures failureRecord
 	end      ending // zero until the delivery has ended
@@ -55,7 +56,7 @@ func newTask[D Delivery](stopCtx, handlerCtx context.Context, r *Receiver[D], d 
 
 func (t *task[D]) watchForLoss() {
 	t.lossCtx = context.Background()
-	limiter, limited := Delivery(t.d).(waitLimiter)
+	limiter, limited := Delivery(t.d).(WaitLimiter)
 	if limited {
 		t.lossCtx = limiter.WaitContext()
 	}
@@ -133,6 +134,8 @@ func (t *task[D]) attempt() {
 		}
 	case t.stopCtx.Err() != nil, t.isLost(): // since the guard was asked: decide again
 	case t.resume(): // decide again, knowing the earlier failures
+	case !t.notice.begin(t.d):
+		t.apply(actDrop)
 	default:
 		t.conclude(t.callHandler())
 	}
@@ -176,6 +179,7 @@ func (t *task[D]) cleanUp() {
 	if !t.ended() {
 		t.abandon()
 	}
+	t.notice.end()
 	t.schedule.release()
 	t.extension.stop()
 	var handled time.Time
@@ -184,7 +188,7 @@ func (t *task[D]) cleanUp() {
 	}
 	t.r.monitor().remove(&t.activity, handled)
 	t.leaveGroup()
-	if d, ok := Delivery(t.d).(doneListener); ok {
+	if d, ok := Delivery(t.d).(DoneListener); ok {
 		d.ReceiverDone()
 	}
 }
