@@ -39,7 +39,7 @@ test: modules services $(gotestsum) ## test every module, with -race if there is
 	$(go-test) $(race) -p 1 -run $(recovery-tests) $(TESTFLAGS) $(recovery-packages)
 
 # Each word is one round of tests, on the servers that + joins:
-# make test-servers SERVERS=mysql9 PACKAGES=./idemstore/sqlstore
+# make test-servers SERVERS=mysql9 PACKAGES=./idemstore/sqlstore/integration
 SERVERS ?= rabbitmq4+mysql9+redis6+moto postgres+mysql8+valkey+nats
 
 .PHONY: test-servers
@@ -61,6 +61,11 @@ soak-packages = $(sort $(dir $(shell grep -rl --include='*_test.go' --exclude-di
 soak: services ## chaos tests: cut connections, killed processes, restarted servers; needs micromamba
 	home=$${IDEM_RABBITMQ4_HOME:-$$(scripts/servers home rabbitmq4)} && IDEM_RABBITMQ4_HOME=$$home IDEM_SOAK=$(SOAK) \
 		go test -tags soak -p 2 -parallel 8 -count=1 -timeout 60m -run Soak $(TESTFLAGS) $(or $(PACKAGES),$(soak-packages))
+
+# make mutants LISTS='. idemhttp' RULES=replay
+.PHONY: mutants
+mutants: services ## break each rule of every mutants.txt, or of LISTS, and see a test fail
+	go run ./tools/mutants -run '$(RULES)' $(LISTS)
 
 .PHONY: model
 model: ## check the receiver's rules with the model checker spin
@@ -92,7 +97,7 @@ quickstart: ## run the first example
 ## Checks
 
 .PHONY: check
-check: modules fmt docs-check api-check vet lint ## all checks that run nothing
+check: modules fmt docs-check mutants-check api-check vet lint ## all checks that run nothing
 
 .PHONY: modules
 modules: ## check that go.work names every module
@@ -114,6 +119,10 @@ lint: $(golangci-lint) ## golangci-lint, every module
 .PHONY: docs-check
 docs-check: ## check the Go code and the links of all Markdown files, or of FILES
 	@go run ./tools/docscheck $(FILES)
+
+.PHONY: mutants-check
+mutants-check: ## check that each mutant still applies to the code
+	@go run ./tools/mutants -check $(LISTS)
 
 .PHONY: api-check
 api-check: $(apidiff) ## compare the API of all public modules, or of MODULES, with each release

@@ -92,12 +92,7 @@ func ExampleStore_First() {
 // A consumer that inserts in batches records all ids in one statement.
 func ExampleStore_FirstBatch() {
 	ctx := context.Background()
-	db, err := sql.Open("sqlite", ":memory:")
-	if err != nil {
-		panic(err)
-	}
-	defer db.Close()
-	db.SetMaxOpenConns(1) // each connection would have a database of its own
+	var db *sql.DB // of your service
 	store := sqlstore.New(db, sqlstore.SQLite)
 	if err := store.Migrate(ctx); err != nil {
 		panic(err)
@@ -112,6 +107,5 @@ func ExampleStore_FirstBatch() {
 		panic(err)
 	}
 	// Insert the messages that are new with tx, commit, and then acknowledge all of them.
-	fmt.Println(first, tx.Commit())
-	// Output: [true true false] <nil>
+	fmt.Println(first, tx.Commit()) // [true true false] <nil>
 }

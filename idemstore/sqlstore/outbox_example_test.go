@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"log"
 
-	_ "modernc.org/sqlite"
-
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/sqlstore"
 )
@@ -15,12 +13,7 @@ import (
 func ExampleNewOutbox() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	db, err := sql.Open("sqlite", ":memory:")
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer db.Close()
-	db.SetMaxOpenConns(1) // each connection would have a database of its own
+	var db *sql.DB // of your service
 
 	outbox := sqlstore.NewOutbox(db, sqlstore.SQLite, "billing")
 	if err := outbox.Migrate(ctx); err != nil {
@@ -50,5 +43,4 @@ func ExampleNewOutbox() {
 	if err := relay.Run(ctx); err != nil {
 		log.Fatal(err)
 	}
-	// Output: billed c1: 500 cents
 }

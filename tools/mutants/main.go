@@ -1,104 +1,93 @@
-// Mutants proves that the rules of a package are tested: it breaks each of them in the
-// source, and the package's tests must then fail.
+// Mutants shows that rules are tested: it breaks each in the source, and a test must then fail.
+// It changes no file.
 //
-//	cd idemhttp && go run ../tools/mutants         breaks every rule of mutants.txt
-//	cd idemhttp && go run ../tools/mutants replay  only those that match a regexp
+//	go run ./tools/mutants                        every mutants.txt below the current folder
+//	go run ./tools/mutants -run replay idemhttp   one list, and of it the rules that match
+//	go run ./tools/mutants -check                 only see that each mutant still applies
 //
-// A rule in the list has its name, the file, the text to remove and the text to put in
-// its place:
+// In a list, blank lines separate the mutants. Each has its rule, a file, a text that stands once
+// in that file, and its replacement. Both texts may go on over more lines.
 //
 //	A replay is marked.
 //	reply.go
-//	- a.header["Idempotent-Replayed"] = []string{"true"}
+//	test: TestReplay
+//	package: ../test/routers
+//	- resp.header["Idempotent-Replayed"] = []string{"true"}
 //	+
 //
-// No file is changed. The exit code is 1 if the tests have missed something.
+// Paths are relative to the list. The line "test:" is optional, and saves time: it is the -run of
+// go test. So is "package:", whose default is the list's folder. A line "package:" between blank
+// lines changes that default for the rest of the list.
 package main
 
 import (
-	"encoding/json"
+	"errors"
+	"flag"
 	"fmt"
-	"log"
+	"io"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"regexp"
-	"strings"
+	"slices"
 )
 
 func main() {
-	log.SetFlags(0)
-	log.SetPrefix("mutants: ")
-	list, err := os.ReadFile("mutants.txt")
-	if err != nil {
-		log.Fatal(err)
-	}
-	only, err := regexp.Compile("(?i)" + strings.Join(os.Args[1:], " "))
-	if err != nil {
-		log.Fatal(err)
-	}
-	missed := 0
-	for block := range strings.SplitSeq(strings.TrimSpace(string(list)), "\n\n") {
-		rule, change, _ := strings.Cut(block, "\n")
-		if !only.MatchString(rule) {
-			continue
-		}
-		verdict := "tested"
-		if err := breakRule(change); err != nil {
-			verdict = "MISSED"
-			missed++
-			log.Print(err)
-		}
-		fmt.Println(verdict, rule)
-	}
-	if missed > 0 {
-		log.Fatalf("%d rules can be broken without a failing test", missed)
+	check := flag.Bool("check", false, "run no tests: only see that each mutant still applies")
+	pattern := flag.String("run", "", "only the rules that match this `regexp`, in any case")
+	flag.Parse()
+	if err := run(os.Stdout, flag.Args(), *pattern, *check); err != nil {
+		fmt.Fprintln(os.Stderr, "mutants:", err)
+		os.Exit(1)
 	}
 }
 
-// breakRule returns an error unless the tests fail with the change.
-func breakRule(change string) error {
-	file, texts, _ := strings.Cut(change, "\n- ")
-	from, to, ok := strings.Cut(texts, "\n+")
-	source, err := os.ReadFile(file)
+func run(out io.Writer, dirs []string, pattern string, check bool) error {
+	only, err := regexp.Compile("(?i)" + pattern)
 	if err != nil {
 		return err
 	}
-	if n := strings.Count(string(source), from); !ok || n != 1 {
-		return fmt.Errorf("%s has %q %d times, not once", file, from, n)
-	}
-	dir, err := os.MkdirTemp("", "mutant")
+	mutants, err := readLists(dirs)
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
-	overlay, err := writeOverlay(dir, file, strings.Replace(string(source), from, strings.TrimSpace(to), 1))
-	if err != nil {
-		return err
-	}
-	out, err := exec.Command("go", "test", "-count=1", "-failfast", "-overlay", overlay, ".").CombinedOutput()
+	mutants = slices.DeleteFunc(mutants, func(m mutant) bool { return !only.MatchString(m.rule) })
 	switch {
-	case err == nil:
-		return fmt.Errorf("all tests pass without %q in %s", from, file)
-	case !strings.Contains(string(out), "--- FAIL") && !strings.Contains(string(out), "panic: "):
-		return fmt.Errorf("the tests didn't run: %s", out)
+	case len(mutants) == 0:
+		return fmt.Errorf("no rule matches %q", pattern)
+	case check:
+		return checkAll(out, mutants)
 	}
-	return nil
+	return killAll(out, mutants)
 }
 
-// writeOverlay writes what makes the go command read text instead of file.
-func writeOverlay(dir, file, text string) (string, error) {
-	path, err := filepath.Abs(file)
-	if err != nil {
-		return "", err
+func checkAll(out io.Writer, mutants []mutant) error {
+	var errs []error
+	for _, m := range mutants {
+		if _, err := m.apply(); err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", m.position, err))
+		}
 	}
-	mutant, overlay := filepath.Join(dir, "mutant.go"), filepath.Join(dir, "overlay.json")
-	if err := os.WriteFile(mutant, []byte(text), 0o600); err != nil {
-		return "", err
+	fmt.Fprintf(out, "mutants: %d of %d apply\n", len(mutants)-len(errs), len(mutants))
+	return errors.Join(errs...)
+}
+
+func killAll(out io.Writer, mutants []mutant) error {
+	survived, broken := 0, 0
+	t := tester{baselines: make(map[selection]baseline)}
+	for _, m := range mutants {
+		switch killer, err := t.kill(m); {
+		case err != nil:
+			broken++
+			fmt.Fprintf(out, "ERROR    %s: %s\n%v\n", m.position, m.rule, err)
+		case killer == "":
+			survived++
+			fmt.Fprintf(out, "SURVIVED %s: %s\n", m.position, m.rule)
+		default:
+			fmt.Fprintf(out, "killed   %s: %s (%s)\n", m.position, m.rule, killer)
+		}
 	}
-	replace, err := json.Marshal(map[string]map[string]string{"Replace": {path: mutant}})
-	if err != nil {
-		return "", err
+	if survived+broken > 0 {
+		return fmt.Errorf("of %d, %d survived and %d could not be tested", len(mutants), survived, broken)
 	}
-	return overlay, os.WriteFile(overlay, replace, 0o600)
+	fmt.Fprintf(out, "mutants: all %d were killed\n", len(mutants))
+	return nil
 }

@@ -1,4 +1,6 @@
-package sqlstore
+// Package integration tests sqlstore on real databases. It is a module of its own, so that
+// sqlstore's users get neither these drivers nor their version of Go.
+package integration
 
 import (
 	"context"
@@ -10,11 +12,21 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/idemstore/sqlstore/internal/testhook"
 )
 
 const long = time.Hour
 
 var errWork = errors.New("the work's own error")
+
+// Parts of errors that sqlstore doesn't export.
+const (
+	textEnded  = "the transaction ended before the work did"
+	textNested = "a Run inside the work of another one"
+	textNoTx   = "this is a pool or a connection, not a transaction"
+	textUnused = "the function given to InTx didn't call the work"
+)
 
 type txKey struct{}
 
@@ -37,7 +49,9 @@ func plain(db *sql.DB) Begin {
 type app struct {
 	*Store
 	idemstore.Runner
-	t testing.TB
+	t       testing.TB
+	db      *sql.DB
+	dialect Dialect
 }
 
 func newApp(t *testing.T, d database) *app {
@@ -47,7 +61,7 @@ func newApp(t *testing.T, d database) *app {
 
 func newAppOn(t testing.TB, db *sql.DB, dialect Dialect) *app {
 	t.Helper()
-	a := &app{Store: New(db, dialect), t: t}
+	a := &app{Store: New(db, dialect), t: t, db: db, dialect: dialect}
 	require.NoError(t, a.Migrate(t.Context()))
 	a.Runner = a.InTx(plain(db))
 	a.must("CREATE TABLE IF NOT EXISTS payments (note varchar(20))")
@@ -57,8 +71,10 @@ func newAppOn(t testing.TB, db *sql.DB, dialect Dialect) *app {
 // replica returns the same service in another process: it shares the database alone.
 func (a *app) replica() *app {
 	s := New(a.db, a.dialect)
-	return &app{Store: s, Runner: s.InTx(plain(a.db)), t: a.t}
+	return &app{Store: s, Runner: s.InTx(plain(a.db)), t: a.t, db: a.db, dialect: a.dialect}
 }
+
+func (a *app) sweep(ctx context.Context) (int64, error) { return testhook.Sweep(ctx, a.Store) }
 
 func (a *app) must(text string) {
 	a.t.Helper()

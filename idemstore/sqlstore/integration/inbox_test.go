@@ -1,4 +1,4 @@
-package sqlstore
+package integration
 
 import (
 	"context"
@@ -14,13 +14,14 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
 var hangingStatement = map[string]string{
-	PostgreSQL.name: "SELECT pg_sleep(3)",
-	MySQL.name:      "SELECT sleep(3)",
-	SQLite.name:     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1e8) SELECT count(*) FROM n",
+	"PostgreSQL": "SELECT pg_sleep(3)",
+	"MySQL":      "SELECT sleep(3)",
+	"SQLite":     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1e8) SELECT count(*) FROM n",
 }
 
 func TestInboxAndOnce(t *testing.T) {
@@ -40,7 +41,7 @@ func TestInboxAndOnce(t *testing.T) {
 				return err
 			},
 			Hang: func(ctx context.Context) error {
-				_, err := DB(ctx, db).ExecContext(ctx, hangingStatement[d.dialect.name])
+				_, err := DB(ctx, db).ExecContext(ctx, hangingStatement[nameOf(d.dialect)])
 				return err
 			},
 			First: func(consumer string, id idem.Identity) (first bool) {
@@ -56,13 +57,13 @@ func TestInboxAndOnce(t *testing.T) {
 
 // openBehindProxy is d.open with a proxy in front of the server, if there is a server.
 func openBehindProxy(t *testing.T, d database) (db *sql.DB, proxy *testproxy.Proxy) {
-	switch d.dialect.name {
-	case MySQL.name:
+	switch nameOf(d.dialect) {
+	case "MySQL":
 		db = openMySQL(t, func(config *mysql.Config) {
 			proxy = testproxy.New(t, config.Addr)
 			config.Addr, config.Logger = proxy.Addr(), &mysql.NopLogger{}
 		})
-	case PostgreSQL.name:
+	case "PostgreSQL":
 		conn, err := d.open(t).Conn(t.Context())
 		require.NoError(t, err)
 		defer conn.Close()

@@ -1,4 +1,4 @@
-package sqlstore
+package integration
 
 import (
 	"context"
@@ -15,6 +15,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqltest"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemtest"
 )
 
@@ -37,12 +38,12 @@ func TestWrappedPoolsAreRefused(t *testing.T) {
 		defer conn.Close()
 		for _, tx := range []Tx{a.db, bareTx{a.db}, conn, bareTx{conn}} {
 			_, err := a.First(ctx, tx, "billing", idem.ID("m"))
-			require.ErrorIs(t, err, errNoTx)
+			require.ErrorContains(t, err, textNoTx)
 			_, err = a.FirstBatch(ctx, tx, "billing", []idem.Identity{idem.ID("m")})
-			require.ErrorIs(t, err, errNoTx)
+			require.ErrorContains(t, err, textNoTx)
 			a.Runner = a.InTx(func(ctx context.Context, work func(context.Context, Tx) error) error { return work(ctx, tx) })
 			_, err = a.run("k", a.pay)
-			require.ErrorIs(t, err, errNoTx)
+			require.ErrorContains(t, err, textNoTx)
 		}
 		require.NoError(t, execScript(ctx, conn, "BEGIN"))
 		for i, tx := range []Tx{conn, bareTx{conn}} {
@@ -142,13 +143,16 @@ func (a *app) loseDeadlock(ctx context.Context, tx Tx) {
 	require.ErrorContains(a.t, execScript(ctx, tx, update+"2"), "Deadlock")
 }
 
-// expiringTx lets the context of a query end between its start and its first row.
+// expiringTx lets the context of a lookup end between its start and its first row.
 type expiringTx struct {
 	Tx
 	t *testing.T
 }
 
 func (tx expiringTx) QueryContext(ctx context.Context, text string, args ...any) (*sql.Rows, error) {
+	if !strings.Contains(text, "fingerprint") {
+		return tx.Tx.QueryContext(ctx, text, args...)
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	rows, err := tx.Tx.QueryContext(ctx, text, args...)
 	cancel()
@@ -161,7 +165,8 @@ func TestFailedLookupIsAnError(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
 		a := newApp(t, d)
 		a.first("k", a.pay)
-		_, err := a.lookup(t.Context(), expiringTx{a.db, t}, claimOf("k").ID)
+		a.Runner = a.InTx(wrapped(a.db, func(tx Tx) Tx { return expiringTx{tx, t} }))
+		_, err := a.run("k", a.pay)
 		require.ErrorIs(t, err, context.Canceled)
 	})
 }

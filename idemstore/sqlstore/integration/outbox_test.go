@@ -1,4 +1,4 @@
-package sqlstore
+package integration
 
 import (
 	"context"
@@ -15,6 +15,7 @@ import (
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemtest"
 )
 
@@ -69,7 +70,7 @@ func outboxSuite(t *testing.T, db *sql.DB, dialect Dialect) {
 			InTx: func(ctx context.Context, work func(idemtest.EnqueueFunc) error) error {
 				return inOutboxTx(ctx, db, outbox, work)
 			},
-			SingleWriter: dialect.name == SQLite.name || db.Stats().MaxOpenConnections == 1,
+			SingleWriter: nameOf(dialect) == "SQLite" || db.Stats().MaxOpenConnections == 1,
 		}
 	})
 }
@@ -162,12 +163,12 @@ func TestOutboxInAnotherSchema(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, d database) {
 		db, schema := d.open(t), newName()+"\"`@outbox"
-		switch quoted := d.dialect.quote(schema); d.dialect.name {
-		case PostgreSQL.name:
+		switch quoted := d.quote(schema); nameOf(d.dialect) {
+		case "PostgreSQL":
 			scratch(t, d.open(t), "CREATE SCHEMA "+quoted, "DROP SCHEMA "+quoted+" CASCADE")
-		case MySQL.name:
+		case "MySQL":
 			scratch(t, d.open(t), "CREATE DATABASE "+quoted, "DROP DATABASE "+quoted)
-		case SQLite.name:
+		case "SQLite":
 			db.SetMaxOpenConns(1)
 			_, err := db.ExecContext(t.Context(), "ATTACH ':memory:' AS "+quoted)
 			require.NoError(t, err)

@@ -1,4 +1,4 @@
-package sqlstore
+package integration
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
 )
 
 // TestCopiesOfWorkThatFails has replicas insist while the work fails and rolls back. Copies
@@ -135,10 +136,10 @@ func TestFirstKeepsConsumersAndDestinationsApart(t *testing.T) {
 func TestNotATransaction(t *testing.T) {
 	a := newApp(t, databases[2])
 	_, err := a.First(t.Context(), a.db, "billing", idem.ID("m"))
-	require.ErrorIs(t, err, errNoTx)
+	require.ErrorContains(t, err, textNoTx)
 	a.Runner = a.InTx(func(ctx context.Context, work func(context.Context, Tx) error) error { return work(ctx, a.db) })
 	_, err = a.run("k", a.pay)
-	require.ErrorIs(t, err, errNoTx)
+	require.ErrorContains(t, err, textNoTx)
 	assert.Zero(t, a.count("idem_claims"))
 }
 
@@ -253,7 +254,7 @@ func TestWrongBegin(t *testing.T) {
 	a := newApp(t, databases[2])
 	a.Runner = a.InTx(func(context.Context, func(context.Context, Tx) error) error { return nil })
 	_, err := a.run("k", a.pay)
-	require.ErrorIs(t, err, errUnused)
+	require.ErrorContains(t, err, textUnused)
 	begin := plain(a.db)
 	a.Runner = a.InTx(func(ctx context.Context, work func(context.Context, Tx) error) error {
 		_ = begin(ctx, work)
@@ -271,7 +272,7 @@ func TestRunInsideARun(t *testing.T) {
 		_, err := a.Run(ctx, claimOf("inner"), long, a.pay)
 		return nil, err
 	})
-	require.ErrorIs(t, err, errNested)
+	require.ErrorContains(t, err, textNested)
 	_, err = a.Run(context.WithoutCancel(work), claimOf("later"), long, a.pay)
 	require.NoError(t, err, "the outer work has ended")
 }

@@ -1,7 +1,9 @@
-package sqlstore
+package integration
 
 import (
 	"context"
+	"database/sql"
+	"fmt"
 	"strings"
 	"sync"
 	"testing"
@@ -11,7 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 	"github.com/idem-go/idem/idemstore/internal/sqltest"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
 )
 
 // TestWithSchema has a name with quotes, placeholders and the words of the templates.
@@ -19,7 +23,7 @@ func TestWithSchema(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
 		a := newApp(t, d)
 		name := newName() + " NOW CLAIMS @id $1 ?'\"`;\nx"
-		quoted := d.dialect.quote(name)
+		quoted := d.quote(name)
 		switch d.name {
 		case "PostgreSQL":
 			defer a.must("DROP SCHEMA IF EXISTS " + quoted + " CASCADE")
@@ -60,7 +64,7 @@ func TestLocksBelongToTheirTable(t *testing.T) {
 		t.Run(d.name, func(t *testing.T) {
 			a, other := newApp(t, d), newApp(t, d)
 			var schema string
-			require.NoError(t, scanRow(t.Context(), a.db, current, nil, &schema))
+			require.NoError(t, a.db.QueryRowContext(t.Context(), current).Scan(&schema))
 			a.first("k", func(context.Context) ([]byte, error) {
 				other.first("k", other.pay)
 				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -73,13 +77,20 @@ func TestLocksBelongToTheirTable(t *testing.T) {
 	}
 }
 
+// publicLocksTx takes the locks of the schema public, wherever the table is.
+type publicLocksTx struct{ Tx }
+
+func (tx publicLocksTx) ExecContext(ctx context.Context, text string, args ...any) (sql.Result, error) {
+	public := fmt.Sprintf("(%d)", sqlcommon.NewLockSpace("public"))
+	return tx.Tx.ExecContext(ctx, strings.Replace(text, sqlcommon.PostgresPathLockSpace, public, 1), args...)
+}
+
 // TestReplicaWithAnotherLock is an upgrade from a release that took the locks of the schema public
 // for every table. The duplicate waits for the claim's row.
 func TestReplicaWithAnotherLock(t *testing.T) {
 	a := newApp(t, databases[0])
 	old := a.replica()
-	begin := &old.Store.sql.begin
-	begin.text = strings.Replace(begin.text, postgresLockSpace(""), postgresLockSpace("public"), 1)
+	old.Runner = old.InTx(wrapped(a.db, func(tx Tx) Tx { return publicLocksTx{tx} }))
 	var duplicate sync.WaitGroup
 	old.first("k", func(ctx context.Context) ([]byte, error) {
 		duplicate.Go(func() { a.again("k", "paid") })

@@ -1,4 +1,4 @@
-package sqlstore
+package integration
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemtest"
 )
 
@@ -25,10 +26,10 @@ func TestLockName(t *testing.T) {
 	a := newApp(t, databases[1])
 	id := claimOf("k").ID
 	var database string
-	require.NoError(t, scanRow(t.Context(), a.db, "SELECT DATABASE()", nil, &database))
+	require.NoError(t, a.db.QueryRowContext(t.Context(), "SELECT DATABASE()").Scan(&database))
 	name := fmt.Sprintf("%x", md5.Sum(fmt.Appendf(nil, "%s%x", database, id[:])))
 	var fromServer string
-	if scanRow(t.Context(), a.db, "SELECT MD5(CONCAT(DATABASE(), ?))", []any{hex.EncodeToString(id[:])}, &fromServer) == nil {
+	if a.db.QueryRowContext(t.Context(), "SELECT MD5(CONCAT(DATABASE(), ?))", hex.EncodeToString(id[:])).Scan(&fromServer) == nil {
 		assert.Equal(t, name, fromServer)
 	}
 	locked := "DUAL WHERE IS_USED_LOCK('" + name + "')"
@@ -53,7 +54,7 @@ func TestAbandonedLock(t *testing.T) {
 			bystanders = append(bystanders, bystander)
 			return nil, err
 		})
-		require.ErrorIs(t, err, errEnded)
+		require.ErrorContains(t, err, textEnded)
 	}
 	retry := func(ctx context.Context) ([]byte, error) {
 		_, err := a.replica().run("k", a.pay)
@@ -131,7 +132,7 @@ func TestReplicasSweepAtOnce(t *testing.T) {
 	for i := range ids {
 		ids[i] = idem.ID(fmt.Sprint(i))
 	}
-	require.NoError(t, runTx(t.Context(), a.db, nil, func(tx Tx) error {
+	require.NoError(t, plain(a.db)(t.Context(), func(_ context.Context, tx Tx) error {
 		_, err := New(a.db, MySQL, WithWindow(time.Microsecond)).FirstBatch(t.Context(), tx, "billing", ids)
 		return err
 	}))
@@ -145,7 +146,7 @@ func TestReplicasSweepAtOnce(t *testing.T) {
 		})
 	}
 	for _, id := range ids[:200] {
-		assert.NoError(t, runTx(t.Context(), a.db, nil, func(tx Tx) error {
+		assert.NoError(t, plain(a.db)(t.Context(), func(_ context.Context, tx Tx) error {
 			_, err := a.First(t.Context(), tx, "billing", id)
 			return err
 		}))
@@ -161,7 +162,7 @@ func TestStoreTakesNoSnapshot(t *testing.T) {
 	seesLatest := func(ctx context.Context, after string) ([]byte, error) {
 		a.must("INSERT INTO payments VALUES ('concurrent')")
 		var seen int
-		err := scanRow(ctx, DB(ctx, a.db), "SELECT count(*) FROM payments", nil, &seen)
+		err := DB(ctx, a.db).QueryRowContext(ctx, "SELECT count(*) FROM payments").Scan(&seen)
 		assert.Equal(t, a.payments(), seen, after)
 		return nil, err
 	}
@@ -180,7 +181,7 @@ func TestStoreTakesNoSnapshot(t *testing.T) {
 		bystander, err = a.db.Conn(t.Context())
 		return nil, err
 	})
-	require.ErrorIs(t, err, errEnded)
+	require.ErrorContains(t, err, textEnded)
 	defer bystander.Close()
 	a.first("k", func(ctx context.Context) ([]byte, error) { return seesLatest(ctx, "an abandoned lock") })
 }

@@ -1,4 +1,4 @@
-package sqlstore
+package integration
 
 import (
 	"net/http"
@@ -17,6 +17,7 @@ import (
 
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/idemstore"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemtest"
 )
 
@@ -94,10 +95,11 @@ func TestManyNodesMigrate(t *testing.T) {
 
 func TestMissingTableIsNamed(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
-		s := New(d.open(t), d.dialect)
+		db := d.open(t)
+		s := New(db, d.dialect)
 		_, err := s.Claim(t.Context(), claimOf("k"), long)
 		require.ErrorContains(t, err, "has no table idem_claims, Store.Migrate creates it")
-		_, err = s.InTx(plain(s.db)).Run(t.Context(), claimOf("k"), long, nil)
+		_, err = s.InTx(plain(db)).Run(t.Context(), claimOf("k"), long, nil)
 		require.ErrorContains(t, err, "has no table idem_claims, Store.Migrate creates it")
 	})
 }

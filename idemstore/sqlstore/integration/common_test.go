@@ -1,4 +1,4 @@
-package sqlstore
+package integration
 
 import (
 	"context"
@@ -14,21 +14,22 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore/internal/sqltest"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
 // newSubject connects to the address that route returns for the server's.
 func newSubject(t testing.TB, dialect Dialect, route func(addr string) string) *sqltest.Subject {
 	var db *sql.DB
-	switch dialect.name {
-	case PostgreSQL.name:
+	switch nameOf(dialect) {
+	case "PostgreSQL":
 		db = openPostgresWith(t, func(c *pgx.ConnConfig) {
 			addr := route(net.JoinHostPort(c.Host, fmt.Sprint(c.Port)))
 			c.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 				return new(net.Dialer).DialContext(ctx, "tcp", addr)
 			}
 		})
-	case MySQL.name:
+	case "MySQL":
 		db = openMySQL(t, func(c *mysql.Config) { c.Addr, c.ClientFoundRows = route(c.Addr), true })
 	default:
 		db = openFile(t, filepath.Join(t.TempDir(), "test.db"),
@@ -37,8 +38,8 @@ func newSubject(t testing.TB, dialect Dialect, route func(addr string) string) *
 	a, logs := newAppOn(t, db, dialect), &sqltest.Log{}
 	s := New(db, dialect, WithWindow(sqltest.Window), WithLogger(logs.Logger()))
 	return &sqltest.Subject{
-		Dialect: dialect.name, Store: s, Runner: s.InSQLTx(nil), Log: logs,
-		Migrate: s.Migrate, Sweep: s.sweep, AfterCommit: AfterCommit, Count: a.count,
+		Dialect: nameOf(dialect), Store: s, Runner: s.InSQLTx(nil), Log: logs,
+		Migrate: s.Migrate, Sweep: a.sweep, AfterCommit: AfterCommit, Count: a.count,
 		First: func(ctx context.Context, id idem.Identity) (bool, error) {
 			tx, _ := TxFrom(ctx, db)
 			return s.First(ctx, tx, "billing", id)
@@ -71,7 +72,7 @@ func TestCommonRules(t *testing.T) {
 
 func BenchmarkFirstBatch(b *testing.B) {
 	for _, d := range databases {
-		b.Run(d.dialect.name, func(b *testing.B) {
+		b.Run(nameOf(d.dialect), func(b *testing.B) {
 			newSubject(b, d.dialect, func(addr string) string { return addr }).BenchmarkFirstBatch(b)
 		})
 	}

@@ -1,4 +1,4 @@
-package sqlstore
+package integration
 
 import (
 	"cmp"
@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 	_ "modernc.org/sqlite"
 
+	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/internal/servers"
 )
 

@@ -1,6 +1,6 @@
 //go:build soak
 
-package sqlstore
+package integration
 
 import (
 	"cmp"
