@@ -97,7 +97,7 @@ func (a *app) kill(victims string) (n int) {
 			continue
 		}
 		end := fmt.Sprint("KILL ", id)
-		if !nameOf(a.dialect) == "MySQL" {
+		if nameOf(a.dialect) != "MySQL" {
 			end = fmt.Sprintf("SELECT pg_terminate_backend(%d)", id)
 		}
 		if _, err := a.db.ExecContext(context.Background(), end); err == nil {
