@@ -14,14 +14,15 @@ import (
 // [idemstore.Store], and [Store.InTx] makes a claim part of the work's own transaction.
 // Any number of goroutines may use it.
 type Store struct {
-	pool   *pgxpool.Pool
-	conns  int32 // the most that the pool may have
-	schema string
-	table  string // with its schema, quoted
-	locks  sqlcommon.LockSpace
-	window time.Duration
-	sql    statements
-	logger *slog.Logger // nil: the default
+	pool    *pgxpool.Pool
+	conns   int32 // the most that the pool may have
+	schema  string
+	table   string // with its schema, quoted
+	locks   sqlcommon.LockSpace
+	window  time.Duration
+	timeout sqlcommon.Timeout
+	sql     statements
+	logger  *slog.Logger // nil: the default
 
 	schemaNamed bool // by WithSchema
 	sweeper     *sqlcommon.Sweeper
@@ -49,10 +50,17 @@ func WithWindow(d time.Duration) Option {
 	return func(s *Store) { s.window = d }
 }
 
+// WithCallTimeout sets how long the store waits for each of its own calls of the database, such as
+// getting a connection, a claim or a commit. It doesn't bound the work, [Store.First],
+// [Store.FirstBatch] or [Store.ListUnfinished]. The default is 30 seconds.
+func WithCallTimeout(d time.Duration) Option {
+	return func(s *Store) { s.timeout = sqlcommon.Timeout(d) }
+}
+
 // New returns a store on pool. It doesn't connect. Before its first use the table must be
 // there: see [Store.Migrate].
 func New(pool *pgxpool.Pool, opts ...Option) *Store {
-	s := &Store{pool: pool, conns: pool.Config().MaxConns, schema: "public", window: sqlcommon.DefaultWindow}
+	s := &Store{pool: pool, conns: pool.Config().MaxConns, schema: "public", window: sqlcommon.DefaultWindow, timeout: sqlcommon.DefaultTimeout}
 	for _, opt := range opts {
 		opt(s)
 	}

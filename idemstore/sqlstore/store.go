@@ -18,6 +18,7 @@ type Store struct {
 	dialect Dialect
 	sql     statements
 	window  time.Duration
+	timeout sqlcommon.Timeout
 	schema  string       // empty: the connection decides
 	table   string       // as it stands in SQL
 	logger  *slog.Logger // nil: the default
@@ -48,10 +49,17 @@ func WithLogger(logger *slog.Logger) Option {
 	return func(s *Store) { s.logger = logger }
 }
 
+// WithCallTimeout sets how long the store waits for each of its own calls of the database, such as
+// getting a connection, a claim or a commit. It doesn't bound the work, [Store.First],
+// [Store.FirstBatch] or [Store.ListUnfinished]. The default is 30 seconds.
+func WithCallTimeout(d time.Duration) Option {
+	return func(s *Store) { s.timeout = sqlcommon.Timeout(d) }
+}
+
 // New returns a store on db. It doesn't connect. Before its first use the table must be
 // there: see [Store.Migrate].
 func New(db *sql.DB, dialect Dialect, opts ...Option) *Store {
-	s := &Store{db: db, dialect: dialect, window: sqlcommon.DefaultWindow}
+	s := &Store{db: db, dialect: dialect, window: sqlcommon.DefaultWindow, timeout: sqlcommon.DefaultTimeout}
 	for _, opt := range opts {
 		opt(s)
 	}

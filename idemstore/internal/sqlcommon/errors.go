@@ -6,61 +6,50 @@ import (
 	"errors"
 	"io"
 	"net"
-	"regexp"
-	"strconv"
 	"strings"
 	"time"
 
+	"github.com/idem-go/idem/idemstore/internal/sqlerr"
 	"github.com/idem-go/idem/internal/backoff"
 )
 
-// SQLState returns the code of a PostgreSQL server's error, or "" if err isn't one.
-func SQLState(err error) string {
-	var coded interface{ SQLState() string } // pgx, lib/pq
-	if errors.As(err, &coded) {
-		return coded.SQLState()
-	}
-	var fields interface{ Field(byte) string } // bun's pgdriver
-	if errors.As(err, &fields) {
-		return fields.Field('C')
-	}
-	return ""
-}
+// SQLState is [sqlerr.SQLState].
+func SQLState(err error) string { return sqlerr.SQLState(err) }
 
-var mysqlError = regexp.MustCompile(`(?:^|: )Error (\d{4})[ :]`)
+// MySQLNumber is [sqlerr.MySQLNumber].
+func MySQLNumber(err error) int { return sqlerr.MySQLNumber(err) }
 
-// MySQLNumber returns the number of a MySQL or MariaDB server's error, or 0 if err isn't one. It
-// reads the text, since the driver's error has no method for it.
-func MySQLNumber(err error) int {
-	if err == nil {
-		return 0
-	}
-	match := mysqlError.FindStringSubmatch(err.Error())
-	if match == nil {
-		return 0
-	}
-	number, _ := strconv.Atoi(match[1])
-	return number
-}
+// IsConflict is [sqlerr.IsConflict].
+func IsConflict(err error) bool { return sqlerr.IsConflict(err) }
 
 const (
-	classRollback      = "40"  // serialization failure, deadlock
-	classShutdown      = "57P" // the server has ended the session
-	idleTimeout        = "25P03"
-	transactionTimeout = "25P04"
-	cannotConnectNow   = "57P03"
+	classShutdown       = "57P" // the server has ended the session
+	notSupported        = "0A000"
+	readOnlyTransaction = "25006"
+	idleTimeout         = "25P03"
+	transactionTimeout  = "25P04"
+	cannotConnectNow    = "57P03"
 
-	mysqlRecordChanged = 1020 // MariaDB's serialization failure
-	mysqlShutdown      = 1053
-	mysqlDeadlock      = 1213
-	mysqlKilled        = 1927
-	mysqlIdleTimeout   = 4031
+	mysqlShutdown            = 1053
+	mysqlReadOnlyOption      = 1290
+	mysqlReadOnlyTransaction = 1792
+	mysqlReadOnlyMode        = 1836
+	mysqlKilled              = 1927
+	mysqlIdleTimeout         = 4031
 )
 
-// IsConflict reports whether the server has rolled a transaction back for the sake of another.
-func IsConflict(err error) bool {
-	number := MySQLNumber(err)
-	return strings.HasPrefix(SQLState(err), classRollback) || number == mysqlDeadlock || number == mysqlRecordChanged
+// IsReadOnly reports whether a write was refused because the server or the session is read-only.
+func IsReadOnly(err error) bool {
+	if err == nil {
+		return false
+	}
+	switch MySQLNumber(err) {
+	case mysqlReadOnlyOption, mysqlReadOnlyTransaction, mysqlReadOnlyMode:
+		return true
+	}
+	state := SQLState(err)
+	// A standby refuses lib/pq's BEGIN READ WRITE.
+	return state == readOnlyTransaction || state == notSupported && strings.Contains(err.Error(), "read-write mode")
 }
 
 // IsDisconnect reports whether a database driver's error says that its connection was lost, or

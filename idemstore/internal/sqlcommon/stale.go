@@ -1,0 +1,34 @@
+package sqlcommon
+
+import (
+	"context"
+	"database/sql/driver"
+	"errors"
+
+	"github.com/idem-go/idem/idemstore"
+)
+
+// RetryStale repeats a write that a connection has refused as read-only or broken. write must
+// discard such a connection. After a failover all idle connections may be stale, so it gets a try
+// for each of them, and one for a new connection.
+func RetryStale(idle func() int, write func() error) error {
+	err := write()
+	if !isStale(err) {
+		return err
+	}
+	for left := idle() + 1; left > 0 && isStale(err); left-- {
+		err = write()
+	}
+	return err
+}
+
+func isStale(err error) bool { return IsReadOnly(err) || errors.Is(err, driver.ErrBadConn) }
+
+// DiscardReadOnly clears the store's pool of read-only connections, if one of them may have failed
+// a transaction with cause. It sends a write that changes nothing through [RetryStale]. That also
+// reaches the connection of an ORM's transaction, and spares a pool that wasn't the cause.
+func DiscardReadOnly(ctx context.Context, store idemstore.Store, cause error) {
+	if IsReadOnly(cause) {
+		_ = store.Release(ctx, idemstore.Claim{}) // the caller reports cause
+	}
+}

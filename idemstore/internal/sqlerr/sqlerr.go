@@ -1,0 +1,51 @@
+// Package sqlerr reads the errors of database drivers without importing any. It is apart from
+// sqlcommon so that idemstore can use it.
+package sqlerr
+
+import (
+	"errors"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// SQLState returns the code of a PostgreSQL server's error, or "" if err isn't one.
+func SQLState(err error) string {
+	var coded interface{ SQLState() string } // pgx, lib/pq
+	if errors.As(err, &coded) {
+		return coded.SQLState()
+	}
+	var fields interface{ Field(byte) string } // bun's pgdriver
+	if errors.As(err, &fields) {
+		return fields.Field('C')
+	}
+	return ""
+}
+
+var mysqlError = regexp.MustCompile(`(?:^|\s)Error (\d{4})[ :]`)
+
+// MySQLNumber returns the number of a MySQL or MariaDB server's error, or 0 if err isn't one. It
+// reads the text, since the driver's error has no method for it.
+func MySQLNumber(err error) int {
+	if err == nil {
+		return 0
+	}
+	match := mysqlError.FindStringSubmatch(err.Error())
+	if match == nil {
+		return 0
+	}
+	number, _ := strconv.Atoi(match[1])
+	return number
+}
+
+const (
+	classRollback      = "40" // serialization failure, deadlock
+	mysqlRecordChanged = 1020 // MariaDB's serialization failure
+	mysqlDeadlock      = 1213
+)
+
+// IsConflict reports whether the server has rolled a transaction back for the sake of another.
+func IsConflict(err error) bool {
+	number := MySQLNumber(err)
+	return strings.HasPrefix(SQLState(err), classRollback) || number == mysqlDeadlock || number == mysqlRecordChanged
+}
