@@ -68,14 +68,7 @@ type process[D idem.Delivery] struct {
 
 func (p *process[D]) consuming() bool { return p.receiver.Status().Consuming }
 
-func (p *process[D]) returned() bool {
-	select {
-	case <-p.done:
-		return true
-	default:
-		return false
-	}
-}
+func (p *process[D]) returned() bool { return isClosed(p.done) }
 
 func (c *consumerCheck[D]) start(r *idem.Receiver[D]) *process[D] {
 	return c.startUntil(c.Context(), r)

@@ -1,3 +1,3 @@
-// Package idemtest tests guards, deliveries, stores and runners against the promises of
-// their interfaces.
+// Package idemtest tests guards, adapters, publishers, dead-letter queues, stores and runners
+// against the promises of their interfaces.
 package idemtest

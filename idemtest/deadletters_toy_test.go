@@ -1,0 +1,239 @@
+package idemtest
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"io"
+	"iter"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemdlq"
+)
+
+// letterFaults are the ways in which a toyTopic breaks the rules.
+type letterFaults struct {
+	dropsWhenFull, changesID, dropsHeaders, changesBody, hidesError  bool
+	deletesFirst, trustsSilence, dropsAtBreak, overlaps, countsLooks bool
+	ignoresLimit, ignoresMatch, dropsSkipped, noProgress, acceptsAny bool
+}
+
+// toyTopic is a topic in memory, with two consumer groups and their dead letters.
+type toyTopic struct {
+	letterFaults
+	groups [2]chan idemdlq.Letter
+	full   atomic.Bool
+	looks  atomic.Int64
+	moving sync.WaitGroup // for overlaps: lets two redrives read the same letters
+
+	mu   sync.Mutex
+	dead []idemdlq.Letter
+}
+
+func newToyDeadLetters(t testing.TB, f letterFaults) DeadLetterSetup[*topicDelivery] {
+	topic := &toyTopic{letterFaults: f}
+	topic.moving.Add(2)
+	for i := range topic.groups {
+		topic.groups[i] = make(chan idemdlq.Letter, 1000)
+	}
+	return DeadLetterSetup[*topicDelivery]{
+		Publish: func(_ testing.TB, body string, headers map[string]string) {
+			topic.publish(idemdlq.Letter{MessageID: rand.Text(), Body: []byte(body), Headers: headers})
+		},
+		Run:      topic.runner(0),
+		RunOther: topic.runner(1),
+		Body:     func(d *topicDelivery) string { return string(d.msg.Body) },
+		Queue:    toyQueue{toyTopic: topic},
+		Count:    func(testing.TB) int { return len(topic.letters()) },
+		Fill: func(testing.TB) func() {
+			topic.full.Store(true)
+			return func() { topic.full.Store(false) }
+		},
+		Unwritable: func(testing.TB) idemdlq.Queue { return toyQueue{toyTopic: topic, writeErr: errToyDown} },
+		Addr:       echoServer(t),
+		Via: func(t testing.TB, addr string) idemdlq.Queue {
+			conn, err := net.Dial("tcp", addr)
+			require.NoError(t, err)
+			t.Cleanup(func() { conn.Close() })
+			return toyQueue{toyTopic: topic, conn: conn}
+		},
+	}
+}
+
+// echoServer gives the toy round trips that can be cut.
+func echoServer(t testing.TB) (addr string) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	t.Cleanup(func() { listener.Close() })
+	go func() {
+		for {
+			conn, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer conn.Close()
+				_, _ = io.Copy(conn, conn)
+			}()
+		}
+	}()
+	return listener.Addr().String()
+}
+
+func (t *toyTopic) publish(msg idemdlq.Letter) {
+	for _, group := range t.groups {
+		group <- msg
+	}
+}
+
+func (t *toyTopic) runner(group int) func(context.Context, *idem.Receiver[*topicDelivery], int) error {
+	return func(ctx context.Context, r *idem.Receiver[*topicDelivery], workers int) error {
+		return r.Consume(ctx, workers, func(ctx context.Context) (*topicDelivery, error) {
+			select {
+			case msg := <-t.groups[group]:
+				return &topicDelivery{toyDelivery: toyDelivery{id: msg.MessageID, apply: func(idem.Outcome) {}}, topic: t, msg: msg}, nil
+			case <-ctx.Done():
+				return nil, ctx.Err()
+			}
+		})
+	}
+}
+
+func (t *toyTopic) letters() []idemdlq.Letter {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Clone(t.dead)
+}
+
+func (t *toyTopic) remove(letter idemdlq.Letter) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.dead = slices.DeleteFunc(t.dead, func(l idemdlq.Letter) bool { return l.ID == letter.ID })
+}
+
+type topicDelivery struct {
+	toyDelivery
+	topic   *toyTopic
+	msg     idemdlq.Letter
+	refused bool
+}
+
+func (d *topicDelivery) Header(name string) string { return d.msg.Headers[name] }
+func (d *topicDelivery) HasDeadLetters() bool      { return true }
+
+func (d *topicDelivery) Reject(_ context.Context, cause error) error {
+	switch {
+	case d.refused && d.topic.dropsWhenFull: // it takes the retry for a duplicate
+		return d.settle(idem.Reject)
+	case d.topic.full.Load():
+		d.refused = true
+		return errors.New("the queue is full")
+	}
+	letter := d.msg
+	letter.ID, letter.Origin = rand.Text(), "topic"
+	if !d.topic.hidesError {
+		letter.Error = cause.Error()
+	}
+	d.topic.mu.Lock()
+	defer d.topic.mu.Unlock()
+	d.topic.dead = append(d.topic.dead, letter)
+	return d.settle(idem.Reject)
+}
+
+// toyQueue is a client for the dead letters of a toyTopic.
+type toyQueue struct {
+	*toyTopic
+	conn     net.Conn // nil if no round trip can fail
+	writeErr error
+}
+
+func (q toyQueue) roundTrip() error {
+	if q.conn == nil {
+		return nil
+	}
+	_, writeErr := q.conn.Write([]byte{0})
+	_, readErr := q.conn.Read([]byte{0})
+	return errors.Join(writeErr, readErr)
+}
+
+func (q toyQueue) selected(filter idemdlq.Filter) (letters []idemdlq.Letter, _ error) {
+	if err := errors.Join(filter.Validate(), q.roundTrip()); err != nil && !q.acceptsAny {
+		return nil, err
+	}
+	overLimit := q.countsLooks && q.looks.Add(1) > 20
+	for _, l := range q.letters() {
+		switch {
+		case overLimit, q.dropsSkipped && !filter.Match(l):
+			q.remove(l)
+		case (filter.Match(l) || q.ignoresMatch) && (!filter.LimitReached(len(letters)) || q.ignoresLimit):
+			letters = append(letters, l)
+		}
+	}
+	return letters, nil
+}
+
+func (q toyQueue) List(_ context.Context, filter idemdlq.Filter) iter.Seq2[idemdlq.Letter, error] {
+	return func(yield func(idemdlq.Letter, error) bool) {
+		letters, err := q.selected(filter)
+		if err != nil {
+			yield(idemdlq.Letter{}, err)
+		}
+		for _, l := range letters {
+			if !yield(l, nil) {
+				if q.dropsAtBreak {
+					q.remove(l)
+				}
+				return
+			}
+		}
+	}
+}
+
+func (q toyQueue) Redrive(_ context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (int, error) {
+	letters, err := q.selected(filter)
+	if q.overlaps {
+		q.moving.Done()
+		q.moving.Wait()
+	}
+	for moved, l := range letters {
+		if err := q.move(l); err != nil {
+			return moved, err
+		}
+		if progress != nil && !q.noProgress {
+			progress(l)
+		}
+	}
+	return len(letters), err
+}
+
+func (q toyQueue) move(l idemdlq.Letter) error {
+	switch {
+	case q.deletesFirst:
+		q.remove(l)
+	case q.changesID:
+		l.MessageID = rand.Text()
+	case q.dropsHeaders:
+		l.Headers = nil
+	case q.changesBody:
+		l.Body = nil
+	}
+	if err := errors.Join(q.writeErr, q.roundTrip()); err != nil {
+		if q.trustsSilence {
+			q.remove(l)
+		}
+		return err
+	}
+	q.publish(l)
+	if err := q.roundTrip(); err != nil {
+		return err
+	}
+	q.remove(l)
+	return nil
+}
