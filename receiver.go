@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/idem-go/idem/internal/history"
 )
 
 // Receiver handles the deliveries of a broker's client. It asks the guard about each of
@@ -79,11 +81,15 @@ type Receiver[D Delivery] struct {
 
 	ownMonitor monitor
 	origin     *Receiver[D] // of WithHandle; its monitor is used instead
-	history    history
+	history    history.History[Identity, failureRecord]
 	logged     logLimits
 	tasks      sync.Pool
 	limit      atomic.Pointer[context.Context] // see ackContext
 }
+
+// MaxUnsettled is the default of [Receiver.MaxUnsettled], for a Consume with no more workers
+// than that.
+const MaxUnsettled = 1000
 
 const (
 	defaultHoldTimeout = 15 * time.Minute
@@ -109,8 +115,46 @@ func (r *Receiver[D]) Receive(ctx context.Context, d D) error {
 	}
 	t := newTask(ctx, ctx, r, d)
 	defer t.free()
-	t.handle()
-	return t.end.err
+	return t.handle().err
+}
+
+// Consume handles the deliveries that next returns, with up to the given number of
+// handlers at once. It calls next while a worker is free, from one goroutine.
+//
+// If next returns io.EOF, there will never be more: Consume finishes what it has, which may
+// include retries, and returns nil. If ctx ends, it stops and returns nil. If next returns
+// any other error, it stops and returns that error.
+//
+// To stop, Consume requeues all messages that aren't running. Running handlers may go on
+// for Drain; then their context ends, and Consume waits a second for them at most.
+func (r *Receiver[D]) Consume(ctx context.Context, workers int, next func(context.Context) (D, error)) error {
+	switch err := r.Validate(); {
+	case err != nil:
+		return err
+	case workers < 1:
+		return fmt.Errorf("%w: Consume with %d workers, must be at least 1", ErrInvalidReceiver, workers)
+	case next == nil:
+		return fmt.Errorf("%w: Consume without next", ErrInvalidReceiver)
+	}
+	r.checkAttempts(ctx)
+	p := newPool(ctx, r, workers)
+	defer p.close()
+	err := p.feed(next)
+	if err != nil {
+		r.monitor().setError(err)
+		p.stop()
+	}
+	p.wait()
+	return err
+}
+
+// Limits returns the bounds of a Consume with the given number of workers: how many handlers run
+// at once, and how many deliveries it holds. An adapter sets its prefetch within them.
+func (r *Receiver[D]) Limits(workers int) (running, unsettled int) {
+	if r.MaxUnsettled > 0 {
+		return min(workers, r.MaxUnsettled), r.MaxUnsettled
+	}
+	return workers, max(MaxUnsettled, workers)
 }
 
 // Validate returns the error with which Receive and Consume would refuse r, or nil.

@@ -25,18 +25,3 @@ func callDetached(ctx context.Context, timeout time.Duration, call storeCall) (e
 	defer cancel()
 	return call(ctx)
 }
-
-// semaphore bounds concurrent calls by its capacity.
-type semaphore chan struct{}
-
-func (s semaphore) acquire() { s <- struct{}{} }
-func (s semaphore) release() { <-s }
-
-func (s semaphore) tryAcquire() bool {
-	select {
-	case s <- struct{}{}:
-		return true
-	default:
-		return false
-	}
-}

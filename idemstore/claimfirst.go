@@ -12,6 +12,7 @@ import (
 
 	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/logging"
+	"github.com/idem-go/idem/internal/semaphore"
 )
 
 const (
@@ -90,7 +91,7 @@ func (f *ClaimFirst) Run(ctx context.Context, c Claim, keep time.Duration, work 
 }
 
 func (f *ClaimFirst) init() {
-	f.completions.calls = make(semaphore, maxConcurrentRetries)
+	f.completions.calls = make(semaphore.Semaphore, maxConcurrentRetries)
 	f.completions.minBackoff = minRetryBackoff
 	f.completions.maxBackoff = maxRetryBackoff
 }

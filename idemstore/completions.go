@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/semaphore"
 )
 
 // maxPending bounds the memory and the goroutines that an outage of the store can take.
@@ -16,7 +17,7 @@ const maxPending = 10_000
 // completions and releases. [Guard] and [ClaimFirst] each have one.
 type completionQueue struct {
 	pending atomic.Int64
-	calls   semaphore // bounds concurrent retries, so that new claims find a connection
+	calls   semaphore.Semaphore // bounds concurrent retries, so that new claims find a connection
 
 	minBackoff, maxBackoff time.Duration
 }
@@ -41,9 +42,9 @@ func (q *completionQueue) background(retry func()) {
 func (q *completionQueue) retry(ctx context.Context, call func() error) error {
 	for attempt := 1; ; attempt++ {
 		time.Sleep(backoff.Exponential(attempt, q.minBackoff, q.maxBackoff))
-		q.calls.acquire()
+		q.calls.Acquire(context.Background())
 		err := call()
-		q.calls.release()
+		q.calls.Release()
 		if err == nil || ctx.Err() != nil {
 			return err
 		}

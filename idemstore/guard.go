@@ -11,6 +11,7 @@ import (
 	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/breaker"
 	"github.com/idem-go/idem/internal/logging"
+	"github.com/idem-go/idem/internal/semaphore"
 )
 
 const (
@@ -41,7 +42,7 @@ type Guard struct {
 	held  sync.Map // a heldClaim for the token of each claim in local
 
 	completions     completionQueue
-	backgroundCalls semaphore
+	backgroundCalls semaphore.Semaphore
 
 	writes breaker.Breaker
 	reads  breaker.Breaker // of the lookups that stand in for claims while writes fail
@@ -55,7 +56,7 @@ type Guard struct {
 // NewGuard returns a guard on a store. Guards of the same name share their claims: use the
 // name of the consumer, such as "billing". Call [Guard.Close] before the program ends.
 func NewGuard(s Store, name string, opts ...Option) (*Guard, error) {
-	calls := make(semaphore, maxBackgroundCalls)
+	calls := make(semaphore.Semaphore, maxBackgroundCalls)
 	g := &Guard{
 		store:           s,
 		name:            name,

@@ -52,10 +52,10 @@ type claimWatch struct {
 
 // poll looks the claim up, and reports whether the wait is over.
 func (w *claimWatch) poll(ctx context.Context) bool {
-	if !w.guard.backgroundCalls.tryAcquire() {
+	if !w.guard.backgroundCalls.TryAcquire() {
 		return false
 	}
-	defer w.guard.backgroundCalls.release()
+	defer w.guard.backgroundCalls.Release()
 	status, err := w.guard.lookup(ctx, Claim{ID: w.id})
 	if err != nil {
 		w.outage.recordDown(w.guard.lease)

@@ -1,6 +1,6 @@
 /*
  * A model of the guard and the Receiver, for the model checker spin. The script run checks
- * all configurations. If you change a rule in decide.go, retry.go or groups.go, change it here first.
+ * all configurations. If you change a rule in receiver_decide.go or receiver_retry.go, change it here first.
  *
  * What is modelled
  *   - A broker with one queue. It delivers its first message to any consumer that has fewer than

@@ -1,6 +1,9 @@
 package idem
 
-import "time"
+import (
+	"log/slog"
+	"time"
+)
 
 // Event is the result of one run of a handler, or of a delivery or request that ended
 // without a run, or after its last one. See [Receiver.Observe].
@@ -37,4 +40,47 @@ const (
 // String returns the name of the constant in lower case, as metrics use it.
 func (r Result) String() string {
 	return enumName("Result", uint8(r), "none", "handled", "skipped", "retried", "returned", "rejected")
+}
+
+// The values of [Event.Reason]. Dashboards depend on them.
+const (
+	reasonDuplicate    = "duplicate"
+	reasonPostponed    = "postponed"
+	reasonStopped      = "stopped"
+	reasonRequested    = "by the handler"
+	reasonHeld         = "held"
+	reasonFailing      = "failing"
+	reasonLost         = "lost"
+	reasonAbandoned    = "abandoned"
+	reasonSelfAcked    = "acked by the handler"
+	reasonSelfRejected = "rejected by the handler"
+	reasonSelfRequeued = "given back by the handler"
+)
+
+// observe calls Observe. A panic in it is logged and changes nothing.
+func (t *task[D]) observe(result Result, reason string, err error) {
+	if t.r.Observe == nil {
+		return
+	}
+	defer func() {
+		if v := recover(); v != nil {
+			t.report.log(slog.LevelError, "idem: Observe panicked", slog.Any("panic", v))
+		}
+	}()
+	e := Event{
+		Result: result, Reason: reason, Err: err, System: "unknown", Name: t.id.Destination, ID: t.id.ID,
+		Attempt: t.run.number,
+	}
+	if d, ok := Delivery(t.d).(SystemNamer); ok {
+		e.System = d.System()
+	}
+	if t.run.started.IsZero() {
+		e.Waited = time.Since(t.arrived)
+	} else {
+		e.Waited = t.run.started.Sub(t.arrived)
+	}
+	if t.observedRun < t.run.number { // a later event is not about this run
+		t.observedRun, e.Duration = t.run.number, t.run.took
+	}
+	t.r.Observe(t.handlerCtx, e)
 }

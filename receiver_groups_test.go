@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -81,17 +82,17 @@ func TestAMessageJoinsItsGroupWhenGroupStopsPanicking(t *testing.T) {
 	})
 }
 
-// revocable is a delivery of a partition: it is lost first, and its run is ended later.
-type revocable struct {
+// ofPartition is a delivery of a partition: it is lost first, and its run is ended later.
+type ofPartition struct {
 	*delivery
 	wait, run context.Context
 	done      *diary
 }
 
-func (d revocable) Lost() bool                   { return d.wait.Err() != nil }
-func (d revocable) WaitContext() context.Context { return d.wait }
-func (d revocable) RunContext() context.Context  { return d.run }
-func (d revocable) ReceiverDone()                { d.done.add(d.id.ID) }
+func (d ofPartition) Lost() bool                   { return d.wait.Err() != nil }
+func (d ofPartition) WaitContext() context.Context { return d.wait }
+func (d ofPartition) RunContext() context.Context  { return d.run }
+func (d ofPartition) ReceiverDone()                { d.done.add(d.id.ID) }
 
 func TestALossEndsWaitingAtOnceAndARunWhenTheAdapterSaysSo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -99,8 +100,8 @@ func TestALossEndsWaitingAtOnceAndARunWhenTheAdapterSaysSo(t *testing.T) {
 		wait, lose := context.WithCancel(t.Context())
 		run, revoke := context.WithCancel(t.Context())
 		q := &queue{deliveries: s.messages("fails", "a/runs", "a/waits")}
-		r := &Receiver[revocable]{Logger: s.Logger, Backoff: func(int) time.Duration { return time.Minute }}
-		r.Handle = func(ctx context.Context, d revocable) error {
+		r := &Receiver[ofPartition]{Logger: s.Logger, Backoff: func(int) time.Duration { return time.Minute }}
+		r.Handle = func(ctx context.Context, d ofPartition) error {
 			if d.id.ID != "fails" {
 				<-ctx.Done()
 			}
@@ -108,9 +109,9 @@ func TestALossEndsWaitingAtOnceAndARunWhenTheAdapterSaysSo(t *testing.T) {
 		}
 		result := make(chan error)
 		go func() {
-			result <- r.Consume(t.Context(), 3, func(ctx context.Context) (revocable, error) {
+			result <- r.Consume(t.Context(), 3, func(ctx context.Context) (ofPartition, error) {
 				d, err := q.next(ctx)
-				return revocable{d, wait, run, done}, err
+				return ofPartition{d, wait, run, done}, err
 			})
 		}()
 		synctest.Wait()
@@ -121,7 +122,7 @@ func TestALossEndsWaitingAtOnceAndARunWhenTheAdapterSaysSo(t *testing.T) {
 		require.NoError(t, <-result)
 		require.Equal(t, 3, done.len())
 		require.Contains(t, s.log.String(), "lost while its handler ran")
-		record, _ := r.history.load(ID("a/runs"))
+		record, _ := r.history.Load(ID("a/runs"))
 		require.Zero(t, record.counted, "the message is not to blame")
 	})
 }
@@ -173,4 +174,20 @@ func TestAGroupWaitsOnceForAllThatArrivedLost(t *testing.T) {
 			require.Equal(t, want.warnings, log.lines("a group goes on"))
 		})
 	}
+}
+
+func TestARevocableRunHasTheDeadlineOfReceive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, end := newScene(t), time.Now().Add(time.Second)
+		ctx, cancel := context.WithDeadline(t.Context(), end)
+		defer cancel()
+		r := &Receiver[ofPartition]{Logger: s.Logger, Handle: func(ctx context.Context, _ ofPartition) error {
+			deadline, _ := ctx.Deadline()
+			assert.Equal(t, end, deadline)
+			<-ctx.Done()
+			return ctx.Err()
+		}}
+		err := r.Receive(ctx, ofPartition{s.delivery("a"), t.Context(), t.Context(), new(diary)})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+	})
 }

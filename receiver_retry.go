@@ -14,8 +14,55 @@ const (
 	maxBackoff   = 30 * time.Second
 )
 
+// failureRecord is what a Receiver knows of a message's failures, over all its deliveries.
+type failureRecord struct {
+	runs        int       // that have failed, in any way
+	counted     int       // those that count towards MaxAttempts
+	rejections  int       // calls of Reject that have failed
+	first, last time.Time // of any kind
+	blamedSince time.Time // all failures of this delivery since then have counted; or zero
+	cause       error     // of the latest run
+	rejected    bool      // the message is to be rejected, without another run
+	owesBackoff bool      // the delivery ended before the backoff could begin
+}
+
+// add records a failure. It counts if the message itself may be to blame.
+func (f *failureRecord) add(cause error, counts bool) {
+	f.runs++
+	f.cause, f.last = cause, time.Now()
+	if f.first.IsZero() {
+		f.first = f.last
+	}
+	if !counts {
+		f.blamedSince = time.Time{}
+		return
+	}
+	f.counted++
+	if f.blamedSince.IsZero() {
+		f.blamedSince = f.last
+	}
+}
+
+// addFailedRejection keeps the decision to reject, unless there is no place for dead letters.
+func (f *failureRecord) addFailedRejection(hasDeadLetters bool) {
+	f.rejected, f.last = hasDeadLetters, time.Now()
+	if hasDeadLetters {
+		f.rejections++
+	}
+}
+
+// forLater returns the part of the record that outlives a delivery.
+func (f failureRecord) forLater(owesBackoff bool) failureRecord {
+	f.owesBackoff, f.blamedSince = owesBackoff, time.Time{}
+	if !f.rejected {
+		f.cause = nil // only a dead letter needs it, and it may refer to the body
+	}
+	return f
+}
+
 // recordRun updates the message's failure record after a run.
-func (t *task[D]) recordRun() {
+func (t *task[D]) recordRun(err error) {
+	t.run.classify(err, &t.report)
 	settled, outcome := t.d.Settled(), t.run.outcome
 	switch {
 	case settled == Ack, settled == Reject:
@@ -46,37 +93,39 @@ func (t *task[D]) historyID() Identity {
 	return t.id
 }
 
+// saveFailures leaves the record to the message's later deliveries.
 func (t *task[D]) saveFailures(owesBackoff bool) {
-	t.failures.owesBackoff = owesBackoff
-	t.r.history.save(t.historyID(), t.failures)
 	t.r.monitor().setFailing(&t.activity, t.failures.first)
+	if id := t.historyID(); id.ID != "" {
+		t.r.history.Save(id, t.failures.forLater(owesBackoff))
+	}
 }
 
-// resume takes over the failure record of the message's earlier deliveries, and reports whether
-// there is one. It is called with the claim, so these have finished writing it.
-func (t *task[D]) resume() bool {
+// resumeFailures takes over the record of the message's earlier deliveries, if there is one. It is
+// called with the claim, so these have finished writing it.
+func (t *task[D]) resumeFailures() (next action, found bool) {
 	if t.failures.runs > 0 {
-		return false
+		return 0, false
 	}
-	earlier, found := t.r.history.load(t.historyID())
+	earlier, found := t.r.history.Load(t.historyID())
 	if !found {
-		return false
+		return 0, false
 	}
 	t.failures = earlier
 	t.r.monitor().setFailing(&t.activity, earlier.first)
 	if earlier.owesBackoff {
-		t.backOff()
+		return actBackOff, true
 	}
-	return true
+	return actAwaitTurn, true
 }
 
 // backOff waits until the backoff after the latest failure is over.
-func (t *task[D]) backOff() {
+func (t *task[D]) backOff() action {
 	t.notice.end()
-	t.run.err = nil
 	t.r.monitor().enter(&t.activity, phaseBackingOff)
-	defer t.r.monitor().enter(&t.activity, phaseWaiting)
 	t.wait(func(ctx context.Context) { backoff.Sleep(ctx, t.delay()-time.Since(t.failures.last)) })
+	t.r.monitor().enter(&t.activity, phaseWaiting)
+	return actAwaitTurn
 }
 
 // delay returns the length of the backoff: the default one if Backoff is nil or panics.
@@ -84,7 +133,7 @@ func (t *task[D]) delay() time.Duration {
 	attempt := t.failures.runs + t.failures.rejections
 	delay := backoff.Exponential(attempt, firstBackoff, maxBackoff)
 	if t.r.Backoff != nil {
-		_ = t.protect("Backoff", func() { delay = t.r.Backoff(attempt) }) // protect logs it
+		_ = t.report.protect("Backoff", func() { delay = t.r.Backoff(attempt) }) // protect logs it
 	}
 	return delay
 }

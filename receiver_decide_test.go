@@ -8,8 +8,8 @@ import (
 
 func TestDecisionBeforeARun(t *testing.T) {
 	for s, want := range map[situation]action{
-		{}:                             actRun,
-		{failed: true}:                 actRun,
+		{}:                             actClaim,
+		{failed: true}:                 actClaim,
 		{stopping: true}:               actRequeueStopped,
 		{stopping: true, lost: true}:   actRequeueStopped,
 		{failed: true, rejected: true}: actReject,
@@ -17,11 +17,11 @@ func TestDecisionBeforeARun(t *testing.T) {
 		{settled: true}:                                    actDrop,
 		{lost: true, overdue: true}:                        actDrop,
 		{failed: true, outcome: Requeue}:                   actRequeueRequested,
-		{failed: true, outcome: Requeue, pinned: true}:     actRun,
+		{failed: true, outcome: Requeue, pinned: true}:     actClaim,
 		{overdue: true}:                                    actRequeueHeld,
 		{overdue: true, failed: true}:                      actRequeueFailing,
 		{overdue: true, failed: true, failedTooLong: true}: actRejectOverdue,
-		{failed: true, failedTooLong: true}:                actRun,
+		{failed: true, failedTooLong: true}:                actClaim,
 	} {
 		assert.Equal(t, want, s.beforeRun(), "%+v", s)
 	}
@@ -43,7 +43,7 @@ func TestDecisionAfterARun(t *testing.T) {
 		{outcome: Requeue, pinned: true}:                  actRetry,
 		{outcome: Ack, duplicate: true}:                   actSkip,
 		{rejected: true}:                                  actReject,
-		{stopping: true}:                                  actRequeueStopped,
+		{stopping: true}:                                  actRequeueInterrupted,
 	} {
 		assert.Equal(t, want, s.afterRun(), "%+v", s)
 	}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/semaphore"
 )
 
 func hang(ctx context.Context, _ *message) error { <-ctx.Done(); return ctx.Err() }
@@ -163,7 +165,7 @@ func TestASkippedDuplicateIsLogged(t *testing.T) {
 
 func TestASkippedDuplicateAllocatesNothing(t *testing.T) {
 	r := Receiver[*AutoAck[string]]{Guard: newBroker(t).Guard, Handle: func(context.Context, *AutoAck[string]) error { return nil }}
-	r.history.save(ID("another"), failureRecord{runs: 1})
+	r.history.Save(ID("another"), failureRecord{runs: 1})
 	d := NewAutoAck("a", ID)
 	require.Zero(t, testing.AllocsPerRun(1000, func() {
 		d.outcome.Store(uint32(Unsettled))
@@ -182,7 +184,7 @@ func TestABacklogThatMovesIsNoStall(t *testing.T) {
 	} {
 		simulate(t, name, func(t *testing.T) {
 			b := newBroker(t, numbered(5000)...)
-			b.prefetch = make(semaphore, 4)
+			b.prefetch = make(semaphore.Semaphore, 4)
 			b.Group = func(*message) string { return test.group }
 			b.Handle = func(context.Context, *message) error { time.Sleep(1700 * time.Millisecond); return nil }
 			b.consume(t, 16)

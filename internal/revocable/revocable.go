@@ -1,4 +1,6 @@
-package idem
+// Package revocable makes the context of a run that has to stop when its message goes to another
+// consumer.
+package revocable
 
 import (
 	"context"
@@ -8,6 +10,35 @@ import (
 
 	"github.com/idem-go/idem/internal/latch"
 )
+
+// Scope ties the context of one run to its revocation.
+type Scope struct {
+	revocation context.Context    // may be nil
+	lazy       *revocableContext  // for a revocation without a timeout
+	cancel     context.CancelFunc // for a timeout
+}
+
+// Begin returns a context that ends with its parent, with revocation unless that is nil, and
+// after the timeout unless that is 0. Call End when the run is over.
+func Begin(parent, revocation context.Context, timeout time.Duration) (context.Context, Scope) {
+	ctx, s := parent, Scope{revocation: revocation}
+	if revocation != nil {
+		s.lazy = &revocableContext{parent: parent, revocation: revocation}
+		ctx = s.lazy
+	}
+	if timeout > 0 {
+		ctx, s.cancel = context.WithTimeout(ctx, timeout)
+	}
+	return ctx, s
+}
+
+// End reports whether the run was revoked. It ends the context only if that has a timeout.
+func (s Scope) End() (revoked bool) {
+	if s.cancel != nil {
+		s.cancel()
+	}
+	return s.lazy != nil && s.lazy.endRun()
+}
 
 // revocableContext is a handler's context that ends with its parent or its revocation, until
 // endRun. Unlike a cancel function, endRun doesn't end it: the handler may have passed it to a call

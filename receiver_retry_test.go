@@ -17,6 +17,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/semaphore"
 )
 
 // The tests of this file, groups_test.go and status_test.go run in simulated time: a sleep is a
@@ -40,7 +42,7 @@ type broker struct {
 	Receiver[*message]
 	log      logBook
 	ready    chan string
-	prefetch semaphore
+	prefetch semaphore.Semaphore
 
 	acked, dead diary
 	refusals    atomic.Int64 // how many rejections will fail
@@ -49,7 +51,7 @@ type broker struct {
 func newBroker(t *testing.T, ids ...string) *broker {
 	guard, err := NewGenerational()
 	require.NoError(t, err)
-	b := &broker{ready: make(chan string, 20_000), prefetch: make(semaphore, 160)}
+	b := &broker{ready: make(chan string, 20_000), prefetch: make(semaphore.Semaphore, 160)}
 	b.Guard, b.Logger = guard, slog.New(slog.NewTextHandler(&b.log, nil))
 	for _, id := range ids {
 		b.ready <- id
@@ -65,7 +67,7 @@ func (b *broker) consume(t *testing.T, workers int) {
 }
 
 func (b *broker) next(ctx context.Context) (*message, error) {
-	if !b.prefetch.acquire(ctx) {
+	if !b.prefetch.Acquire(ctx) {
 		return nil, ctx.Err()
 	}
 	select {
@@ -111,7 +113,7 @@ func (m *message) Reject(context.Context, error) error {
 func (m *message) settle(o Outcome, move func(id string)) error {
 	if !m.Lost() && m.outcome.CompareAndSwap(uint32(Unsettled), uint32(o)) {
 		move(m.id)
-		m.broker.prefetch.release()
+		m.broker.prefetch.Release()
 	}
 	return nil
 }
@@ -119,7 +121,7 @@ func (m *message) settle(o Outcome, move func(id string)) error {
 func (m *message) lose() {
 	m.takeBack()
 	m.broker.ready <- m.id
-	m.broker.prefetch.release()
+	m.broker.prefetch.Release()
 }
 
 func (y *diary) len() int {
@@ -247,23 +249,6 @@ func TestOnlyTheRejectionIsRepeated(t *testing.T) {
 			require.Positive(t, b.log.lines("reject failed"))
 		})
 	}
-}
-
-func TestTheHistoryIsBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var h history
-		ids := numbered(5 * historySize)
-		for _, id := range ids {
-			h.save(ID(id), failureRecord{runs: 1, last: time.Now()})
-		}
-		require.LessOrEqual(t, len(h.young)+len(h.old), 2*historySize)
-		recent := ID(ids[len(ids)-historySize])
-		_, found := h.load(recent)
-		require.True(t, found)
-		time.Sleep(historyTTL)
-		_, found = h.load(recent)
-		require.False(t, found)
-	})
 }
 
 func TestAnUnreachableMaxAttemptsIsReportedOnce(t *testing.T) {

@@ -124,3 +124,70 @@ func (s *shard) addTo(total *Stats, now time.Duration) {
 	total.EarlyRotations += s.completed.early
 	total.LeasesExpired += s.counts.Begun - s.counts.Completed - s.counts.Released - uint64(inFlight)
 }
+
+// generations decides when ids are forgotten. They carry no times. They are in two sets:
+// the young one takes new ids, the old one is only searched. When the young one is full,
+// or half of its life is over, it becomes the old one, and the ids that were in the old
+// one are forgotten. At the end of its life a set is forgotten, whichever it is.
+type generations[S set] struct {
+	life                 time.Duration // of a set
+	young, old           S
+	youngStart, oldStart time.Duration // when their lives began
+	early                uint64        // how often ids were forgotten because a set was full
+	lostUntil            time.Duration // all ids from later on are remembered, or expired
+}
+
+type set interface {
+	Full() bool
+	Len() int
+	Reset(expected int)
+}
+
+func newGenerations[S set](life time.Duration, young, old S) generations[S] {
+	g := generations[S]{life: life, young: young, old: old}
+	g.lostUntil = -g.half()
+	return g
+}
+
+// half returns half a life, rounded up.
+func (g *generations[S]) half() time.Duration { return g.life - g.life/2 }
+
+// expire forgets the sets whose life is over.
+func (g *generations[S]) expire(now time.Duration) {
+	if now-g.oldStart < g.life {
+		return
+	}
+	g.old.Reset(g.young.Len())
+	g.oldStart = g.youngStart // it is empty, so it can end with the young one
+	if now-g.youngStart >= g.life {
+		g.young.Reset(0)
+		g.youngStart, g.oldStart = now, now
+	}
+}
+
+// forNew returns the set that takes an id now.
+func (g *generations[S]) forNew(now time.Duration) S {
+	if now-g.youngStart >= g.half() || g.young.Full() {
+		g.rotate(now)
+	}
+	return g.young
+}
+
+// rotate makes the young set the old one, and forgets what the old one held.
+func (g *generations[S]) rotate(now time.Duration) {
+	if now-g.youngStart < g.half() && g.old.Len() > 0 {
+		g.early++
+		g.lostUntil = g.youngStart
+	}
+	g.old.Reset(g.young.Len())
+	g.young, g.old = g.old, g.young
+	g.youngStart, g.oldStart = now, g.youngStart
+}
+
+// left returns how much is left of the life of a set.
+func (g *generations[S]) left(now, start time.Duration) time.Duration { return g.life - (now - start) }
+
+// horizon returns how far back all ids are remembered, half a life at most.
+func (g *generations[S]) horizon(now time.Duration) time.Duration {
+	return min(g.half(), now-g.lostUntil)
+}

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/grouporder"
 	"github.com/idem-go/idem/internal/latch"
+	"github.com/idem-go/idem/internal/semaphore"
 )
 
 // pool decides which delivery of a Consume runs next.
@@ -18,12 +20,13 @@ type pool[D Delivery] struct {
 	stop           context.CancelFunc
 	handlerCtx     context.Context // for the handlers
 	cancelHandlers context.CancelFunc
-	workers        semaphore
-	settling       semaphore
-	unsettled      semaphore     // one for each unsettled delivery
-	idle           chan *task[D] // received from by goroutines that have nothing to do
-	watched        chan struct{} // closed when watch returns
-	groups         *groups
+	workers        semaphore.Semaphore
+	settling       semaphore.Semaphore
+	unsettled      semaphore.Semaphore // one for each unsettled delivery
+	idle           chan *task[D]       // received from by goroutines that have nothing to do
+	watched        chan struct{}       // closed when watch returns
+	groups         *grouporder.Groups
+	overtaken      func(grouporder.Member)
 	tasks          sync.WaitGroup
 
 	held     atomic.Int64           // deliveries that next has returned, and that haven't ended
@@ -35,12 +38,13 @@ func newPool[D Delivery](ctx context.Context, r *Receiver[D], workers int) *pool
 	workers, unsettled := r.Limits(workers)
 	p := &pool[D]{
 		r:         r,
-		workers:   make(semaphore, workers),
-		settling:  make(semaphore, workers),
-		unsettled: make(semaphore, unsettled),
+		workers:   make(semaphore.Semaphore, workers),
+		settling:  make(semaphore.Semaphore, workers),
+		unsettled: make(semaphore.Semaphore, unsettled),
 		idle:      make(chan *task[D]),
 		watched:   make(chan struct{}),
-		groups:    newGroups(),
+		groups:    grouporder.New(),
+		overtaken: r.logOvertaken,
 	}
 	p.stopCtx, p.stop = context.WithCancel(ctx)
 	p.handlerCtx, p.cancelHandlers = context.WithCancel(context.WithoutCancel(ctx))
@@ -76,7 +80,7 @@ func (p *pool[D]) feed(next func(context.Context) (D, error)) error {
 			p.start(d)
 			continue
 		}
-		p.unsettled.release()
+		p.unsettled.Release()
 		if p.stopCtx.Err() != nil || err == io.EOF { //nolint:errorlint // a wrapped EOF tells of a broken connection
 			return nil
 		}
@@ -88,17 +92,18 @@ func (p *pool[D]) feed(next func(context.Context) (D, error)) error {
 // ready waits for room and for an idle worker, and reports false if the context ends first.
 // A message that was taken from the broker too early could have run on another replica.
 func (p *pool[D]) ready() bool {
-	if p.stopCtx.Err() != nil || !p.unsettled.acquire(p.stopCtx) {
+	if p.stopCtx.Err() != nil || !p.unsettled.Acquire(p.stopCtx) {
 		return false
 	}
-	if !p.workers.acquire(p.stopCtx) {
-		p.unsettled.release()
+	if !p.workers.Acquire(p.stopCtx) {
+		p.unsettled.Release()
 		return false
 	}
-	p.workers.release()
+	p.workers.Release()
 	return true
 }
 
+// start gives a delivery its task, and the task a goroutine once its turn has come.
 func (p *pool[D]) start(d D) {
 	t := newTask(p.stopCtx, p.handlerCtx, p.r, d)
 	if p.queue.Load() == nil {
@@ -110,9 +115,12 @@ func (p *pool[D]) start(d D) {
 	}
 	p.held.Add(1)
 	p.tasks.Add(1)
-	t.schedule = schedule{worker: permit{of: p.workers}, settling: permit{of: p.settling}, groups: p.groups}
-	t.joinGroup()
-	if !t.schedule.ticket.mayRun() {
+	t.turn = turn{
+		worker: semaphore.Permit{Of: p.workers}, settling: semaphore.Permit{Of: p.settling},
+		groups: p.groups, overtaken: p.overtaken,
+	}
+	t.groupErr = t.joinGroup()
+	if !t.turn.ticket.MayRun() {
 		p.park(t)
 		return
 	}
@@ -122,9 +130,9 @@ func (p *pool[D]) start(d D) {
 
 // park lets t wait for its group without a goroutine, until it may run or has to leave.
 func (p *pool[D]) park(t *task[D]) {
-	ticket := t.schedule.ticket // t may be gone as soon as it is lost
+	ticket := t.turn.ticket // t may be gone as soon as it is lost
 	stopWatching := latch.AfterFunc(t.lossCtx, func() { p.spawn(t) })
-	p.groups.park(ticket, &parkedTask[D]{p, t, stopWatching})
+	p.groups.Park(ticket, &parkedTask[D]{p, t, stopWatching})
 }
 
 // parkedTask is a task that waits for its group.
@@ -134,7 +142,7 @@ type parkedTask[D Delivery] struct {
 	stopWatching func() bool // false if the task is lost, and has been spawned for that
 }
 
-func (w *parkedTask[D]) wake() {
+func (w *parkedTask[D]) Wake() {
 	if w.stopWatching() {
 		w.pool.spawn(w.task)
 	}
@@ -167,15 +175,15 @@ func (p *pool[D]) runAll(t *task[D]) {
 // is much cheaper than to wake another.
 func (p *pool[D]) run(t *task[D]) *task[D] {
 	defer func() {
-		wakeIfAny(t.schedule.successor) // also after runtime.Goexit
+		grouporder.Wake(t.turn.successor) // also after runtime.Goexit
 		t.free()
 		p.held.Add(-1)
-		p.unsettled.release()
+		p.unsettled.Release()
 		p.tasks.Done()
 	}()
 	t.handle()
-	if next, ok := t.schedule.successor.(*parkedTask[D]); ok && next.stopWatching() {
-		t.schedule.successor = nil
+	if next, ok := t.turn.successor.(*parkedTask[D]); ok && next.stopWatching() {
+		t.turn.successor = nil
 		return next.task
 	}
 	return nil
@@ -185,7 +193,7 @@ func (p *pool[D]) run(t *task[D]) *task[D] {
 func (p *pool[D]) watch() {
 	defer close(p.watched)
 	p.warnOfStalls()
-	p.groups.stop()
+	p.groups.Stop()
 	backoff.Sleep(p.handlerCtx, p.r.drain())
 	p.cancelHandlers()
 }
@@ -206,4 +214,38 @@ func (p *pool[D]) wait() {
 		p.r.warn(p.handlerCtx, "idem: Drain is over, and Consume returns with deliveries unsettled",
 			"deliveries", p.held.Load(), "running", p.r.Status().Running)
 	}
+}
+
+// Capacity is what a Consume could take now. An adapter sizes its fetches by it.
+type Capacity struct {
+	Workers      int // that are idle; a message that waits or backs off takes none
+	Unsettled    int // how many more deliveries it may hold
+	MaxUnsettled int // how many it may hold in all
+}
+
+// consumer is the Consume behind the context that next gets.
+type consumer interface {
+	capacity() Capacity
+	newLink(queue string) *Link
+}
+
+type consumerKey struct{}
+
+// CapacityFrom returns the current capacity of the Consume that gave ctx to its next function.
+// It may be called from any goroutine. For another context it is one message, with the
+// default MaxUnsettled.
+func CapacityFrom(ctx context.Context) Capacity {
+	if c, ok := ctx.Value(consumerKey{}).(consumer); ok {
+		return c.capacity()
+	}
+	return Capacity{Workers: 1, Unsettled: 1, MaxUnsettled: MaxUnsettled}
+}
+
+// NewLinkFrom is [Receiver.NewLink] for a next function, which doesn't know its Receiver. It
+// returns nil if ctx doesn't come from a Consume.
+func NewLinkFrom(ctx context.Context, queue string) *Link {
+	if c, ok := ctx.Value(consumerKey{}).(consumer); ok {
+		return c.newLink(queue)
+	}
+	return nil
 }

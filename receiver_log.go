@@ -1,0 +1,236 @@
+package idem
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"runtime/debug"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/grouporder"
+	"github.com/idem-go/idem/internal/logging"
+)
+
+// logInterval is how often a condition that lasts is logged.
+const logInterval = time.Minute
+
+// logLimits bounds how often a Receiver logs each kind of trouble.
+type logLimits struct {
+	missingID, unreachableAttempts atomic.Bool // once
+
+	failure, failing, slow, lost, overtaken, arrivedAcked, brokerError backoff.Throttle
+}
+
+// throttled returns level once in each logInterval, and otherwise Debug.
+func throttled(throttle *backoff.Throttle, level slog.Level) slog.Level {
+	if throttle.Allow(logInterval) {
+		return level
+	}
+	return slog.LevelDebug
+}
+
+// reporter logs about one delivery, and turns the panics of the user's code into errors.
+type reporter struct {
+	ctx    context.Context
+	id     *Identity
+	logger *slog.Logger // nil: slog.Default()
+	limits *logLimits
+
+	panicked     bool // a stack has been logged
+	brokerFailed bool // a failed call to the broker has been logged
+}
+
+// failure logs the first failure of a delivery at Info, but only once a minute.
+func (l *reporter) failure(text string, r *run, f *failureRecord) {
+	level := slog.LevelDebug
+	if r.number == 1 {
+		level = throttled(&l.limits.failure, slog.LevelInfo)
+	}
+	l.log(level, text, slog.Int("attempt", f.runs), slog.Any("error", f.cause))
+}
+
+// runEnded logs what was amiss with a run, whatever its result.
+func (l *reporter) runEnded(r *run, s situation) {
+	if r.took > slowRun {
+		l.log(throttled(&l.limits.slow, slog.LevelWarn), "idem: a handler ran for over a minute", slog.Duration("duration", r.took))
+	}
+	if s.lost && !s.settled && !s.stopping {
+		l.log(throttled(&l.limits.lost, slog.LevelWarn), "idem: the delivery was lost while its handler ran; the broker delivers the message again",
+			slog.Duration("duration", r.took), slog.Any("error", r.err))
+	}
+}
+
+func (l *reporter) arrivedAcked() {
+	l.log(throttled(&l.limits.arrivedAcked, slog.LevelWarn),
+		"idem: a delivery arrived acked, so its handler doesn't run; for a source that acks on receipt, use idem.AutoAck")
+}
+
+func (l *reporter) missingID() {
+	if !l.limits.missingID.Swap(true) {
+		l.log(slog.LevelWarn, "idem: a message has no id, so its duplicates can't be found; see docs/ids.md")
+	}
+}
+
+func (r *Receiver[D]) logOvertaken(m grouporder.Member) {
+	if r.logged.overtaken.Allow(logInterval) {
+		r.warn(context.Background(), "idem: a group goes on without a message that went back to the broker; return an error to keep the order",
+			"group", m.Group, "queue", m.Destination, "id", m.ID)
+	}
+}
+
+func (l *reporter) brokerError(d Delivery, verb string, err error) {
+	if err == nil {
+		return
+	}
+	level, text := slog.LevelWarn, "idem: "+verb+" failed"
+	switch {
+	case d.Lost(): // a closed connection fails all its deliveries at once, and the adapter logs it
+		level = slog.LevelDebug
+	case verb == "requeue" && isLast(d):
+		level, text = slog.LevelError, "idem: requeue failed, and the message may be lost: this was its last delivery"
+	case l.brokerFailed: // a rejection is repeated for as long as it takes
+		level = throttled(&l.limits.brokerError, level)
+	}
+	l.brokerFailed = true
+	l.log(level, text, slog.String("verb", verb), slog.Any("error", err))
+}
+
+// protect calls a function of the user's, and returns its panic as an error.
+func (l *reporter) protect(name string, call func()) (err error) {
+	defer l.recover(name, &err)
+	call()
+	return nil
+}
+
+// recover turns a panic into an error. It logs the stack of a delivery's first one.
+func (l *reporter) recover(name string, err *error) {
+	if v := recover(); v != nil {
+		*err = fmt.Errorf("idem: panic: %v", v)
+		if !l.panicked {
+			l.panicked = true
+			l.log(slog.LevelError, "idem: "+name+" panicked", slog.Any("panic", v), slog.String("stack", string(debug.Stack())))
+		}
+	}
+}
+
+// log adds the queue and the id. It allocates nothing if the level is off.
+func (l *reporter) log(level slog.Level, text string, attrs ...slog.Attr) {
+	defer logging.Recover(text)
+	if logger := cmp.Or(l.logger, slog.Default()); logger.Enabled(l.ctx, level) {
+		attrs = append(attrs, slog.String("queue", l.id.Destination), slog.String("id", l.id.ID))
+		logger.LogAttrs(l.ctx, level, text, attrs...)
+	}
+}
+
+func (r *Receiver[D]) warn(ctx context.Context, text string, args ...any) {
+	logging.Log(ctx, r.Logger, slog.LevelWarn, text, args...)
+}
+
+const (
+	watchInterval = 5 * time.Second
+	slowRun       = time.Minute // a run that lasts longer is logged
+	maxSlowLines  = 3           // in each logInterval
+)
+
+// watch logs what a delivery can't log itself. It repeats while there are deliveries, also those
+// that have outlived their Consume.
+func (r *Receiver[D]) watch() {
+	all := r.monitor().inspect()
+	if len(all) == 0 {
+		return
+	}
+	r.logSlowRuns(all)
+	r.logFailing(all)
+	time.AfterFunc(watchInterval, r.watch)
+}
+
+// logSlowRuns names the oldest of the slow runs.
+func (r *Receiver[D]) logSlowRuns(all []activity) {
+	var slow []activity
+	for _, a := range all {
+		if a.phase == phaseRunning && time.Since(a.runningSince) > slowRun {
+			slow = append(slow, a)
+		}
+	}
+	if len(slow) == 0 || !r.logged.slow.Allow(logInterval) {
+		return
+	}
+	slices.SortFunc(slow, func(a, b activity) int { return a.runningSince.Compare(b.runningSince) })
+	for _, a := range slow[:min(len(slow), maxSlowLines)] {
+		r.warn(context.Background(), "idem: a handler has been running for over a minute; Receiver.Timeout ends its context",
+			"duration", time.Since(a.runningSince), "slow_runs", len(slow), "queue", a.id.Destination, "id", a.id.ID)
+	}
+}
+
+// logFailing counts the unsettled messages that have failed, if one has been failing for a minute.
+func (r *Receiver[D]) logFailing(all []activity) {
+	messages, oldest := 0, activity{failingSince: time.Now()}
+	for _, a := range all {
+		if a.failingSince.IsZero() {
+			continue
+		}
+		messages++
+		if a.failingSince.Before(oldest.failingSince) {
+			oldest = a
+		}
+	}
+	if time.Since(oldest.failingSince) >= logInterval && r.logged.failing.Allow(logInterval) {
+		r.warn(context.Background(), "idem: messages keep failing", "messages", messages, "oldest", oldest.failingSince,
+			"last_error", r.Status().LastError, "queue", oldest.id.Destination, "id", oldest.id.ID)
+	}
+}
+
+const (
+	// stallSeconds is how long a Consume is full, with idle workers, before that is logged.
+	stallSeconds = 3
+	// busyGroupsLogInterval is long, since any backlog with fewer groups than workers looks like that.
+	busyGroupsLogInterval = time.Hour
+)
+
+// warnOfStalls logs when workers are idle because the Consume is full. It returns at the stop.
+func (p *pool[D]) warnOfStalls() {
+	var stalled, busyGroups backoff.Throttle
+	seconds := 0
+	for backoff.Sleep(p.stopCtx, time.Second) {
+		seconds++
+		name, limit := p.tightestLimit()
+		if !p.isStalled(limit) {
+			seconds = 0
+		}
+		if seconds < stallSeconds {
+			continue
+		}
+		switch status := p.r.Status(); {
+		case status.BackingOff == 0 && time.Since(status.LastSuccess) < logInterval:
+			if busyGroups.Allow(busyGroupsLogInterval) {
+				p.logStall("idem: nothing is being received for the idle workers: waiting messages fill "+name+
+					"; to go faster, raise it or use more groups", limit, status)
+			}
+		case stalled.Allow(logInterval):
+			p.logStall("idem: nothing is being received: messages that can't run fill "+name+
+				"; unless this is an outage, raise it, lower MaxAttempts, or use more groups", limit, status)
+		}
+	}
+}
+
+// isStalled reports whether the limit is reached, with idle workers and messages that can't run.
+func (p *pool[D]) isStalled(limit int64) bool {
+	held, busy := p.held.Load(), int64(len(p.workers)+len(p.settling))
+	return held >= limit && held > busy && p.capacity().Workers > 0
+}
+
+func (p *pool[D]) tightestLimit() (name string, limit int64) {
+	limit = int64(cap(p.unsettled))
+	if prefetch := p.prefetch.Load(); prefetch > 0 && prefetch < limit {
+		return "the prefetch", prefetch
+	}
+	return "MaxUnsettled", limit
+}
+
+func (p *pool[D]) logStall(text string, limit int64, status Status) {
+	p.r.warn(p.stopCtx, text, "limit", limit, "backing_off", status.BackingOff, "waiting", status.Waiting, "queue", *p.queue.Load())
+}
