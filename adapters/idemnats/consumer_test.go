@@ -181,7 +181,8 @@ func TestACleanRestartKeepsTheOrderOfAGroup(t *testing.T) {
 	for _, late := range ids[20:] {
 		ctx, stop := context.WithCancel(t.Context())
 		r := &Receiver{Group: group, Handle: func(_ context.Context, d *Delivery) error {
-			time.Sleep(20 * time.Millisecond) // meanwhile the others are fetched
+			othersAreFetched := func() bool { return d.source.held.Load() >= 10 }
+			assert.Eventually(t, othersAreFetched, patience, time.Millisecond)
 			if ran.Add(idOf(d))%3 == 0 {
 				stop()
 			}
@@ -207,14 +208,14 @@ func TestTheOutcomePostponeIsWarnedOf(t *testing.T) {
 
 func TestPullSubject(t *testing.T) {
 	t.Parallel()
-	conn := connect(t).Conn()
+	conn, consumer := connect(t).Conn(), &jetstream.ConsumerInfo{Stream: "S", Name: "c"}
 	js, err := jetstream.NewWithDomain(conn, "hub")
 	require.NoError(t, err)
-	require.Equal(t, "$JS.hub.API.CONSUMER.MSG.NEXT.S.c", pullSubject(js, "S", "c"))
+	require.Equal(t, "$JS.hub.API.CONSUMER.MSG.NEXT.S.c", consumerSubject(js, "MSG.NEXT", consumer))
 	for _, prefix := range []string{"imported", "imported."} {
 		js, err = jetstream.NewWithAPIPrefix(conn, prefix)
 		require.NoError(t, err)
-		require.Equal(t, "imported.CONSUMER.MSG.NEXT.S.c", pullSubject(js, "S", "c"))
+		require.Equal(t, "imported.CONSUMER.MSG.NEXT.S.c", consumerSubject(js, "MSG.NEXT", consumer))
 	}
 }
 

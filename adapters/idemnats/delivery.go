@@ -19,7 +19,7 @@ import (
 // Delivery is one arrival of a message. It is an [idem.Delivery].
 type Delivery struct {
 	source  *source
-	msg     *nats.Msg
+	msg     jetstream.Msg
 	meta    jetstream.MsgMetadata
 	metaErr error
 
@@ -30,13 +30,26 @@ type Delivery struct {
 	handled    atomic.Bool        // Ack was called, even if it failed
 }
 
+var _ interface {
+	idem.Delivery
+	idem.DeadLetterer
+	idem.DeliveryCounter
+	idem.DoneListener
+	idem.Extender
+	idem.HeaderGetter
+	idem.LastReporter
+	idem.PostponeListener
+	idem.Prefetcher
+	idem.SystemNamer
+} = (*Delivery)(nil)
+
 // NewDelivery returns a delivery to test a handler with, as if the consumer had delivered msg for
 // the first time. It needs no server: [Delivery.Settled] returns what the handler did. Of the
-// options only [WithID] has an effect.
+// options only [WithID] and [WithIDFrom] have an effect.
 func NewDelivery(stream, consumer string, msg *nats.Msg, opts ...Option) *Delivery {
 	s := newSource(stream, consumer, opts)
 	s.term, s.deadLetters = true, nil
-	d := newDelivery(s, &nats.Msg{Subject: msg.Subject, Header: maps.Clone(msg.Header), Data: msg.Data})
+	d := newDelivery(s, &directMsg{msg: &nats.Msg{Subject: msg.Subject, Header: maps.Clone(msg.Header), Data: msg.Data}})
 	sequence := testSequence.Add(1)
 	d.metaErr = nil
 	d.meta = jetstream.MsgMetadata{
@@ -49,9 +62,13 @@ func NewDelivery(stream, consumer string, msg *nats.Msg, opts ...Option) *Delive
 // testSequence gives each delivery of NewDelivery its own position, and so its own default id.
 var testSequence atomic.Uint64
 
-func newDelivery(s *source, msg *nats.Msg) *Delivery {
-	d := &Delivery{source: s, msg: msg, firstPosition: restoreID(msg.Header)}
-	d.meta, d.metaErr = metadata(msg)
+func newDelivery(s *source, msg jetstream.Msg) *Delivery {
+	d := &Delivery{source: s, msg: msg, firstPosition: restoreID(msg.Headers(), msg.Subject())}
+	if meta, err := msg.Metadata(); err != nil {
+		d.metaErr = err
+	} else {
+		d.meta = *meta
+	}
 	return d
 }
 
@@ -65,20 +82,21 @@ func (d *Delivery) System() string { return "nats" }
 func (d *Delivery) ConsumerGroup() string { return d.source.consumerName }
 
 // Header returns the first value of a header, whose name is case-sensitive.
-func (d *Delivery) Header(name string) string { return d.msg.Header.Get(name) }
+func (d *Delivery) Header(name string) string { return d.msg.Headers().Get(name) }
 
 // Identity returns the id in the Nats-Msg-Id header, or that of [WithID]. The id of a message
 // without that header is its position in the stream: then a redelivery is skipped, but a message
 // that was published twice is handled twice. The destination is the stream and the consumer, since
 // each consumer of a stream handles all messages.
 func (d *Delivery) Identity() (idem.Identity, error) {
-	return idem.IDAt(d.source.id(d.Msg()), d.source.name), nil
+	id, err := d.source.id(d)
+	return idem.IDAt(id, d.source.name), err
 }
 
 // Ack acknowledges the message.
 func (d *Delivery) Ack(ctx context.Context) error {
 	d.handled.Store(true)
-	return d.wrapError("ack", d.settleWith(ctx, idem.Ack, wordAck))
+	return d.wrapError("ack", d.settle(ctx, idem.Ack, d.msg.Ack))
 }
 
 // Requeue makes JetStream deliver the message again: in 30 seconds, or in 1.5 if cause is nil.
@@ -109,7 +127,7 @@ func (d *Delivery) nak(ctx context.Context, delay time.Duration) error {
 		if d.Last() {
 			return errLast
 		}
-		return d.send(nakWord(delay))
+		return d.msg.NakWithDelay(delay)
 	})
 }
 
@@ -126,7 +144,7 @@ func (d *Delivery) Reject(ctx context.Context, cause error) error {
 				return err
 			}
 		}
-		return d.send(wordTerm)
+		return d.msg.Term()
 	}))
 }
 
@@ -135,11 +153,7 @@ func (d *Delivery) wrapError(verb string, err error) error {
 	if err == nil || errors.Is(err, jetstream.ErrMsgAlreadyAckd) {
 		return nil
 	}
-	return fmt.Errorf("idemnats: %s of a message of %s: %w", verb, d.source.name, err)
-}
-
-func (d *Delivery) settleWith(ctx context.Context, o idem.Outcome, word string) error {
-	return d.settle(ctx, o, func() error { return d.send(word) })
+	return fmt.Errorf("idemnats: %s of a message of %s: %w", verb, d.source.name, explainTimeout(d.source.conn, err))
 }
 
 // settle makes the call, or returns jetstream.ErrMsgAlreadyAckd. It returns when ctx ends, although
@@ -189,7 +203,8 @@ func (d *Delivery) Lost() bool {
 // the server delivers the message to another replica.
 func (d *Delivery) Extend(ctx context.Context) (next time.Duration) {
 	next = d.deadline.Extend(ctx, func(ctx context.Context) error {
-		return adapter.Call(ctx, func() error { return d.request(ctx, wordInProgress) })
+		err := adapter.Call(ctx, func() error { return confirm(ctx, d.source.conn, d.msg, wordInProgress) })
+		return explainTimeout(d.source.conn, err)
 	})
 	return min(next, watchInterval/2) // AckWait may become shorter
 }
@@ -206,6 +221,7 @@ func (d *Delivery) Postponed(ctx context.Context) {
 // ReceiverDone is called by the Receiver when it lets go of the delivery.
 func (d *Delivery) ReceiverDone() {
 	d.source.pacer.Finished()
+	d.source.held.Add(-1)
 	if d.Last() && d.Settled() == idem.Unsettled && !d.handled.Load() {
 		ctx, cancel := d.source.callContext()
 		defer cancel()

@@ -1,7 +1,9 @@
 package idemnats
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/nats-io/nats.go"
@@ -19,6 +21,9 @@ const (
 	codeInvalidTTL      jetstream.ErrorCode = 10165
 	codeTTLDisabled     jetstream.ErrorCode = 10166
 )
+
+// codeDuplicateInProcess says that a message with the same id is being replicated.
+const codeDuplicateInProcess jetstream.ErrorCode = 10158
 
 func hasCode(err error, codes ...jetstream.ErrorCode) bool {
 	var apiErr *jetstream.APIError
@@ -45,4 +50,16 @@ func checkConnected(conn *nats.Conn) error {
 	default:
 		return errors.Join(nats.ErrDisconnected, conn.LastError())
 	}
+}
+
+// explainTimeout adds the missing permission to a timeout. The server doesn't respond to a request
+// that it denies: it sends an error with the subject, which the client keeps as its last.
+func explainTimeout(conn *nats.Conn, err error) error {
+	if !errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	if last := conn.LastError(); errors.Is(last, nats.ErrPermissionViolation) {
+		return fmt.Errorf("%w; the user may lack a permission: %w", err, last)
+	}
+	return err
 }

@@ -41,7 +41,7 @@ func Run(ctx context.Context, js jetstream.JetStream, stream, consumer string, r
 		if ctx.Err() != nil {
 			return nil
 		}
-		return fmt.Errorf("idemnats: consumer %q of stream %q: %w", consumer, stream, err)
+		return fmt.Errorf("idemnats: consumer %q of stream %q: %w", consumer, stream, explainTimeout(js.Conn(), err))
 	}
 
 	stopWatching := s.startWatching(stop)

@@ -3,7 +3,6 @@ package idemnats
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -12,58 +11,15 @@ import (
 	"github.com/idem-go/idem"
 )
 
-// What a client can send to the reply subject of a message.
-const (
-	wordAck        = "+ACK"
-	wordNak        = "-NAK"
-	wordTerm       = "+TERM"
-	wordInProgress = "+WPI"
-)
-
-func nakWord(delay time.Duration) string {
-	if delay <= 0 {
-		return wordNak
-	}
-	return fmt.Sprintf(`%s {"delay": %d}`, wordNak, delay.Nanoseconds())
-}
-
 var errLast = errors.New("JetStream would not deliver the message again: it has been delivered as often as MaxDeliver allows")
 
-// send writes to the client's buffer.
-func (d *Delivery) send(word string) error {
-	if d.source.conn == nil {
-		return nil
-	}
-	return d.source.conn.Publish(d.msg.Reply, []byte(word))
-}
-
-// request waits until the server has acted.
-func (d *Delivery) request(ctx context.Context, word string) error {
-	if d.source.conn == nil {
-		return nil
-	}
-	_, err := d.source.conn.RequestWithContext(ctx, d.msg.Reply, []byte(word))
-	return err
-}
-
-func metadata(msg *nats.Msg) (jetstream.MsgMetadata, error) {
-	meta, err := msg.Metadata()
-	if err != nil {
-		return jetstream.MsgMetadata{}, err
-	}
-	return jetstream.MsgMetadata{
-		Sequence: jetstream.SequencePair(meta.Sequence), NumDelivered: meta.NumDelivered, NumPending: meta.NumPending,
-		Timestamp: meta.Timestamp, Stream: meta.Stream, Consumer: meta.Consumer, Domain: meta.Domain,
-	}, nil
-}
-
-// message is a Delivery as a [jetstream.Msg].
+// message is what a handler sees of a Delivery: a [jetstream.Msg] that records how it is settled.
 type message struct{ d *Delivery }
 
-func (m message) Data() []byte         { return m.d.msg.Data }
-func (m message) Headers() nats.Header { return m.d.msg.Header }
-func (m message) Subject() string      { return m.d.msg.Subject }
-func (m message) Reply() string        { return m.d.msg.Reply }
+func (m message) Data() []byte         { return m.d.msg.Data() }
+func (m message) Headers() nats.Header { return m.d.msg.Headers() }
+func (m message) Subject() string      { return m.d.msg.Subject() }
+func (m message) Reply() string        { return m.d.msg.Reply() }
 
 func (m message) Metadata() (*jetstream.MsgMetadata, error) {
 	if m.d.metaErr != nil {
@@ -73,7 +29,7 @@ func (m message) Metadata() (*jetstream.MsgMetadata, error) {
 	return &meta, nil
 }
 
-func (m message) Ack() error { return m.d.settleWith(context.Background(), idem.Ack, wordAck) }
+func (m message) Ack() error { return m.d.settle(context.Background(), idem.Ack, m.d.msg.Ack) }
 
 func (m message) DoubleAck(ctx context.Context) error {
 	if _, limited := ctx.Deadline(); !limited {
@@ -81,7 +37,7 @@ func (m message) DoubleAck(ctx context.Context) error {
 		ctx, cancel = context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 	}
-	return m.d.settle(ctx, idem.Ack, func() error { return m.d.request(ctx, wordAck) })
+	return m.d.settle(ctx, idem.Ack, func() error { return m.d.msg.DoubleAck(ctx) })
 }
 
 func (m message) Nak() error { return m.NakWithDelay(0) }
@@ -93,10 +49,10 @@ func (m message) InProgress() error {
 	if m.d.Settled() != idem.Unsettled {
 		return jetstream.ErrMsgAlreadyAckd
 	}
-	return m.d.send(wordInProgress)
+	return m.d.msg.InProgress()
 }
 
-func (m message) Term() error { return m.d.settleWith(context.Background(), idem.Reject, wordTerm) }
+func (m message) Term() error { return m.d.settle(context.Background(), idem.Reject, m.d.msg.Term) }
 
 // TermWithReason leaves out the reason: servers before 2.10.4 ignore a term that has one,
 // and deliver the message again.

@@ -3,11 +3,12 @@ package idemnats
 import (
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemid"
+	"github.com/idem-go/idem/internal/idreader"
 )
 
 // Option changes how messages are handled.
@@ -15,17 +16,47 @@ type Option func(s *source)
 
 // WithID sets the function that returns the id of a message. The default is its Nats-Msg-Id
 // header. A message and its duplicates must have the same id; "" means that there is none.
-func WithID(id func(jetstream.Msg) string) Option { return func(s *source) { s.id = id } }
+func WithID(id func(jetstream.Msg) string) Option {
+	if id == nil {
+		return nilFunction("WithID")
+	}
+	return func(s *source) {
+		s.id, s.idErr = func(d *Delivery) (string, error) { return id(d.Msg()), nil }, nil
+	}
+}
+
+// WithIDFrom takes the id that another producer has put into the headers or the data, as in
+// WithIDFrom(idemid.CloudEvents). A message without one has the default id. An error of read is a
+// failure of that message.
+func WithIDFrom(read idemid.Func) Option {
+	if read == nil {
+		return nilFunction("WithIDFrom")
+	}
+	return func(s *source) {
+		ids := idreader.New(read)
+		s.idErr = nil
+		s.id = func(d *Delivery) (string, error) {
+			fallback := func() string { return messageID(d.Msg()) }
+			return ids.ID(idemid.Message{Header: d.Header, Body: d.msg.Data()}, fallback, s.logger, s.name)
+		}
+	}
+}
+
+func nilFunction(option string) Option {
+	return func(s *source) {
+		s.idErr = fmt.Errorf("%w: idemnats.%s(nil): the function must not be nil", idem.ErrInvalidOption, option)
+	}
+}
 
 // WithDeadLetterPrefix moves rejected messages to another stream. A dead letter's subject is the
 // prefix, a dot, and the message's subject. So for "dead.billing" a stream must store
-// "dead.billing.>". [Redrive] moves dead letters back.
+// "dead.billing.>". [DeadLetters] lists them and moves them back.
 //
 // A dead letter has the message's data and headers, except those that begin with "Nats-". The
 // message's Nats-Msg-Id is in idem-msg-id. As far as there is room, it also has idem-origin,
 // idem-deliveries and idem-error.
 func WithDeadLetterPrefix(prefix string) Option {
-	return func(s *source) { s.deadLetters = &deadLetters{prefix: prefix} }
+	return func(s *source) { s.deadLetters = &DeadLetters{prefix: prefix} }
 }
 
 // WithTerm allows messages to be rejected without dead letters. JetStream doesn't deliver a
@@ -41,32 +72,11 @@ var errNoDeadLetters = errors.New("JetStream has no dead letters of its own; use
 func (s *source) canReject() bool { return s.term || s.deadLetters != nil }
 
 func (s *source) validate(r *Receiver) error {
-	if s.id == nil {
-		return fmt.Errorf("%w: idemnats.WithID(nil): the function must not be nil", idem.ErrInvalidOption)
+	if s.idErr != nil {
+		return s.idErr
 	}
 	if r.MaxAttempts > 0 && !s.canReject() {
 		return fmt.Errorf("%w: MaxAttempts is %d, but %w", idem.ErrInvalidReceiver, r.MaxAttempts, errNoDeadLetters)
 	}
 	return r.Validate()
-}
-
-// messageID returns the publisher's id, or else the message's position.
-func messageID(msg jetstream.Msg) string {
-	if id := msg.Headers().Get(jetstream.MsgIDHeader); id != "" {
-		return id
-	}
-	if m, ok := msg.(message); ok && m.d.firstPosition != "" {
-		return m.d.firstPosition
-	}
-	meta, err := msg.Metadata()
-	if err != nil {
-		return ""
-	}
-	return position(meta)
-}
-
-// position identifies a message within its stream. The time is a part of it, since a stream that
-// was deleted and created again counts from 1 again.
-func position(meta *jetstream.MsgMetadata) string {
-	return fmt.Sprintf("%d@%s", meta.Sequence.Stream, meta.Timestamp.UTC().Format(time.RFC3339Nano))
 }

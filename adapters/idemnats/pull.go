@@ -1,12 +1,10 @@
 package idemnats
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -40,32 +38,32 @@ type pullRequest struct {
 }
 
 // puller makes pull requests, one at a time.
+type puller interface {
+	// pull calls deliver for each message, until the request is filled or has expired. It outlasts
+	// ctx, since a request can't be withdrawn: messages on their way would have to wait for AckWait.
+	pull(ctx context.Context, req pullRequest, deliver func(jetstream.Msg)) error
+}
+
+func newPuller(js jetstream.JetStream, consumer jetstream.Consumer, link adapter.Link) puller {
+	if isWrapper(consumer) {
+		return wrapperPuller{conn: js.Conn(), consumer: consumer}
+	}
+	return &directPuller{conn: js.Conn(), subject: consumerSubject(js, "MSG.NEXT", consumer.CachedInfo()), link: link}
+}
+
+// directPuller sends its requests on the connection.
 //
 // The client's Fetch won't do, for two reasons. It takes an empty message with a header Status for
 // a status of the server, and discards it with the rest of the batch. And it ends without an error
 // when nobody responds.
-type puller struct {
+type directPuller struct {
 	conn    *nats.Conn
 	subject string
 	link    adapter.Link
 	pinID   string // set while this is the pinned client of a priority group
 }
 
-func pullSubject(js jetstream.JetStream, stream, consumer string) string {
-	opts := js.Options()
-	prefix := strings.TrimSuffix(cmp.Or(opts.APIPrefix, jetstream.DefaultAPIPrefix), ".")
-	if opts.Domain != "" {
-		prefix = "$JS." + opts.Domain + ".API"
-	}
-	return prefix + ".CONSUMER.MSG.NEXT." + stream + "." + consumer
-}
-
-// pull calls deliver for each message, until the request is filled or has expired. It outlasts ctx,
-// since a request can't be withdrawn: messages on their way would have to wait for AckWait.
-func (p *puller) pull(ctx context.Context, req pullRequest, deliver func(*nats.Msg)) error {
-	if err := checkConnected(p.conn); err != nil {
-		return err
-	}
+func (p *directPuller) pull(ctx context.Context, req pullRequest, deliver func(jetstream.Msg)) error {
 	req.PinID = p.pinID
 	body, err := json.Marshal(req)
 	if err != nil {
@@ -91,12 +89,12 @@ func (p *puller) pull(ctx context.Context, req pullRequest, deliver func(*nats.M
 		if pinID := msg.Header.Get(pinHeader); pinID != "" && req.Group != "" {
 			p.pinID = pinID
 		}
-		deliver(msg)
+		deliver(&directMsg{msg: msg, conn: p.conn})
 	}
 	return nil
 }
 
-func (p *puller) receive(ctx context.Context, responses <-chan *nats.Msg, timeout time.Duration) (*nats.Msg, error) {
+func (p *directPuller) receive(ctx context.Context, responses <-chan *nats.Msg, timeout time.Duration) (*nats.Msg, error) {
 	if len(responses) > 0 { // the usual case, which needs no timer
 		return <-responses, nil
 	}
@@ -120,7 +118,7 @@ func (p *puller) receive(ctx context.Context, responses <-chan *nats.Msg, timeou
 	return nil, errors.Join(silence, err)
 }
 
-func (p *puller) handleStatus(header nats.Header) error {
+func (p *directPuller) handleStatus(header nats.Header) error {
 	switch status := header.Get("Status"); status {
 	case statusNoMessages, statusExpired:
 		return nil

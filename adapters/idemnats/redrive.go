@@ -9,83 +9,95 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/adapter"
 )
 
-// Redrive publishes the dead letters of [WithDeadLetterPrefix] to their original subjects, oldest
+// Redrive moves all dead letters of [WithDeadLetterPrefix] back, as [DeadLetters.Redrive] does.
+func Redrive(ctx context.Context, js jetstream.JetStream, prefix string) (moved int, err error) {
+	return NewDeadLetters(js, prefix).Redrive(ctx, idemdlq.Filter{}, nil)
+}
+
+// Redrive publishes the dead letters that the filter selects to their original subjects, oldest
 // first, and returns how many it has moved. It deletes each when its stream has stored it, and
 // leaves those that are added meanwhile. It stops at the first error, and can be called again.
 //
-// A message keeps its id, in the header idem-msg-id, which [Run] reads as Nats-Msg-Id. Every
-// consumer of the subject gets it again, and those that remember its id skip it.
-func Redrive(ctx context.Context, js jetstream.JetStream, prefix string) (moved int, err error) {
-	if js == nil {
-		return 0, fmt.Errorf("%w: idemnats.Redrive: JetStream must not be nil", idem.ErrInvalidOption)
-	}
-	letters := deadLetters{prefix: prefix, js: js}
-	moved, err = letters.redrive(ctx)
+// A message keeps its Nats-Msg-Id. Where a stream might drop it as a duplicate, the id is in the
+// header idem-msg-id instead, which [Run] reads as Nats-Msg-Id. Every consumer of the subject gets
+// the message again, and those that remember its id skip it.
+//
+// If a subject transform can't be reversed, the error wraps [idemdlq.ErrRefused].
+func (l *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
+	moved, err = l.redrive(clientTimeouts{ctx}, filter, progress)
 	if err != nil {
-		return moved, fmt.Errorf("idemnats: redrive of %q: %w", prefix, err)
+		return moved, l.wrapError("redrive", err)
 	}
 	return moved, nil
 }
 
-func (l *deadLetters) redrive(ctx context.Context) (moved int, _ error) {
-	stream, err := l.stream(ctx)
+func (l *DeadLetters) redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, _ error) {
+	c, err := l.openCursor(ctx, filter)
 	if err != nil {
 		return 0, err
 	}
-	info := stream.CachedInfo()
-	if info.Config.DenyDelete {
-		return 0, fmt.Errorf("stream %q has DenyDelete, and must allow deletes", info.Config.Name)
+	if c.info.Config.DenyDelete {
+		return 0, fmt.Errorf("%w: stream %q has DenyDelete, and must allow deletes", idemdlq.ErrRefused, c.info.Config.Name)
 	}
-	// This makes the handle ask the leader. A direct get may come from a replica that lags, and the
-	// client takes an empty message with a header Status for an error.
-	info.Config.AllowDirect = false
-
-	for sequence := max(1, info.State.FirstSeq); sequence <= info.State.LastSeq; {
-		letter, err := stream.GetMsg(ctx, sequence, jetstream.WithGetMsgSubject(l.subjects()))
-		if errors.Is(err, jetstream.ErrMsgNotFound) {
-			break
-		}
+	routes := newRouter(l.js)
+	for !filter.LimitReached(moved) && c.next(ctx) {
+		deleted, err := l.move(ctx, c, routes)
 		if err != nil {
-			return moved, err
+			return moved, fmt.Errorf("dead letter %s: %w", c.letter.ID, err)
 		}
-		if letter.Sequence > info.State.LastSeq {
-			break
-		}
-		if err := l.move(ctx, stream, letter); err != nil {
-			return moved, fmt.Errorf("message %d of stream %q: %w", letter.Sequence, info.Config.Name, err)
+		if !deleted {
+			continue // a concurrent redrive counts it
 		}
 		moved++
-		sequence = letter.Sequence + 1
+		if progress != nil {
+			progress(c.letter)
+		}
 	}
-	return moved, nil
+	return moved, c.err
 }
 
-// move isn't cancelled with ctx, which could leave the message in both streams.
-func (l *deadLetters) move(ctx context.Context, stream jetstream.Stream, letter *jetstream.RawStreamMsg) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
-	defer cancel()
-	if err := l.republish(ctx, letter); err != nil {
-		return fmt.Errorf("publishing: %w", err)
+func (l *DeadLetters) move(ctx context.Context, c *cursor, routes *router) (deleted bool, _ error) {
+	origin, _, _ := strings.Cut(c.letter.Origin, "/")
+	to, err := routes.find(ctx, origin, strings.TrimPrefix(c.msg.Subject, l.prefix+"."))
+	if err != nil {
+		return false, err
 	}
-	if err := stream.DeleteMsg(ctx, letter.Sequence); err != nil {
-		return fmt.Errorf("deleting: %w", err)
+	ctx = context.WithoutCancel(ctx) // or the message could be left in both streams
+	if err := l.republish(ctx, c.msg, to); err != nil {
+		return false, fmt.Errorf("publishing to %q: %w", to.subject, err)
 	}
-	return nil
+	if deleted, err = c.delete(ctx); err != nil {
+		return false, fmt.Errorf("deleting: %w", err)
+	}
+	return deleted, nil
 }
 
-func (l *deadLetters) republish(ctx context.Context, letter *jetstream.RawStreamMsg) error {
-	msg := &nats.Msg{
-		Subject: strings.TrimPrefix(letter.Subject, l.prefix+"."),
-		Header:  publisherHeaders(letter.Header),
-		Data:    letter.Data,
+func (l *DeadLetters) republish(ctx context.Context, letter *jetstream.RawStreamMsg, to route) error {
+	if id := letter.Header.Get(msgIDHeader); id != "" && to.direct {
+		msg := to.message(letter)
+		msg.Header.Del(msgIDHeader)
+		msg.Header.Set(jetstream.MsgIDHeader, id)
+		if duplicate, err := store(ctx, l.js, msg); !duplicate && !errors.Is(err, errNotStored) {
+			return err
+		}
 	}
-	_, err := l.js.PublishMsg(ctx, msg)
-	if isTooLarge(err) && msg.Header.Get(positionHeader) != "" { // the message fitted without that header
-		msg.Header.Del(positionHeader)
-		_, err = l.js.PublishMsg(ctx, msg)
+
+	msg := to.message(letter)
+	bindID(msg.Header, to.stored)
+	_, err := store(ctx, l.js, msg)
+	for _, name := range []string{adapter.FirstIDHeader, positionHeader} { // the message fitted without these
+		if isTooLarge(err) && msg.Header.Get(name) != "" {
+			msg.Header.Del(name)
+			_, err = store(ctx, l.js, msg)
+		}
 	}
 	return err
+}
+
+func (r route) message(letter *jetstream.RawStreamMsg) *nats.Msg {
+	return &nats.Msg{Subject: r.subject, Header: publisherHeaders(letter.Header), Data: letter.Data}
 }

@@ -1,6 +1,7 @@
 package idemnats
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -31,14 +32,16 @@ const (
 type source struct {
 	stream, consumerName string
 	name                 string // of both, the destination of ids
-	id                   func(jetstream.Msg) string
+	id                   func(*Delivery) (string, error)
+	idErr                error // why the option for the id is invalid
 	term                 bool
-	deadLetters          *deadLetters  // nil if there is no place for them
+	deadLetters          *DeadLetters  // nil if there is no place for them
 	delay                time.Duration // of a message that is requeued after a failure
 	ordered              bool          // the Receiver keeps an order, so a stop must keep it too
 	logger               *slog.Logger
 
 	stopCtx  context.Context
+	js       jetstream.JetStream
 	conn     *nats.Conn // nil for NewDelivery
 	consumer jetstream.Consumer
 	config   atomic.Pointer[jetstream.ConsumerConfig]
@@ -48,6 +51,10 @@ type source struct {
 	pacer    adapter.Pacer
 	puller   puller
 	idle     chan struct{} // has a value while no fetch is under way
+	pinID    string        // the latest that a message has had; only a fetch writes it
+
+	held     atomic.Int64  // deliveries that are fetched, and that the Receiver hasn't finished
+	checkDue chan struct{} // has a value when the watcher of an idle consumer has a reason to check it
 
 	fetched        *adapter.Buffer[*Delivery] // not yet handed to the Receiver
 	parked         *adapter.Buffer[*Delivery] // requeued during the stop, and nacked at its end
@@ -61,7 +68,7 @@ type source struct {
 func newSource(stream, consumer string, opts []Option) *source {
 	s := &source{
 		stream: stream, consumerName: consumer, name: stream + "/" + consumer,
-		id: messageID, delay: failedDelay, stopCtx: context.Background(),
+		id: defaultID, delay: failedDelay, stopCtx: context.Background(),
 	}
 	s.config.Store(&jetstream.ConsumerConfig{})
 	for _, opt := range opts {
@@ -72,23 +79,24 @@ func newSource(stream, consumer string, opts []Option) *source {
 
 // open looks up the consumer, and the stream of the dead letters.
 func (s *source) open(stopCtx context.Context, js jetstream.JetStream, link adapter.Link) error {
-	consumer, err := js.Consumer(stopCtx, s.stream, s.consumerName)
+	consumer, err := js.Consumer(clientTimeouts{stopCtx}, s.stream, s.consumerName)
 	if err != nil {
 		return err
 	}
-	s.stopCtx, s.conn, s.consumer, s.retry.Link = stopCtx, js.Conn(), consumer, link
+	s.stopCtx, s.js, s.conn, s.consumer, s.retry.Link = stopCtx, js, js.Conn(), consumer, link
 	s.extender = adapter.NewExtender("idemnats", s.name, consumer.CachedInfo().Config.AckWait, s.logger)
 	s.fetched = adapter.NewBuffer[*Delivery](stopCtx, s.extender)
 	s.parked = adapter.NewBuffer[*Delivery](stopCtx, s.extender)
-	s.puller = puller{conn: s.conn, subject: pullSubject(js, s.stream, s.consumerName), link: link}
+	s.puller = newPuller(js, consumer, link)
+	s.checkDue = make(chan struct{}, 1)
 	s.idle = make(chan struct{}, 1)
 	s.idle <- struct{}{}
 	if err := s.configure(consumer.CachedInfo().Config); err != nil {
 		return err
 	}
 	if s.deadLetters != nil {
-		if err := s.deadLetters.open(stopCtx, js, s.stream); err != nil {
-			return fmt.Errorf("%w: WithDeadLetterPrefix(%q): %w", idem.ErrInvalidOption, s.deadLetters.prefix, err)
+		if err := s.deadLetters.open(clientTimeouts{stopCtx}, s); err != nil {
+			return fmt.Errorf("WithDeadLetterPrefix(%q): %w", s.deadLetters.prefix, err)
 		}
 	}
 	link.Up(stopCtx)
@@ -138,22 +146,34 @@ func (s *source) request(capacity idem.Capacity) pullRequest {
 // is final is for the watcher to find out.
 func (s *source) fetch(req pullRequest) {
 	defer func() { s.idle <- struct{}{} }()
-	sent := time.Now()
-	err := s.puller.pull(s.stopCtx, req, func(msg *nats.Msg) {
-		d := newDelivery(s, msg)
-		d.deadline.Start(s.extender, sent)
-		if d.Last() {
-			s.lastDeliveries.Store(d, nil)
-		}
-		s.fetched.Push(d)
-	})
-	if err != nil {
+	if err := s.pull(req); err != nil {
+		s.requestCheck()
 		s.retry.Failed(s.stopCtx, fmt.Errorf("idemnats: fetching from %s: %w", s.name, err))
 		return
 	}
 	if !s.paused.Load() {
 		s.retry.Succeeded(s.stopCtx)
 	}
+}
+
+func (s *source) pull(req pullRequest) error {
+	if err := checkConnected(s.conn); err != nil {
+		return err
+	}
+	sent := time.Now()
+	return s.puller.pull(s.stopCtx, req, func(msg jetstream.Msg) {
+		d := newDelivery(s, msg)
+		d.deadline.Start(s.extender, sent)
+		if d.Last() {
+			s.lastDeliveries.Store(d, nil)
+		}
+		if req.Group != "" {
+			s.pinID = cmp.Or(d.Header(pinHeader), s.pinID)
+		}
+		s.held.Add(1)
+		s.requestCheck()
+		s.fetched.Push(d)
+	})
 }
 
 // callContext returns the context of a call that the stop must not end.

@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"slices"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/adapter"
 )
@@ -56,7 +58,28 @@ func (s *source) close(requeued <-chan error) error {
 	if err != nil {
 		return fmt.Errorf("idemnats: the last acks for %s may be lost: %w", s.name, err)
 	}
+	if err := s.unpin(ctx); err != nil {
+		s.log(ctx, slog.LevelWarn, "idemnats: unpinning failed, so other clients wait for PinnedTTL", "error", explainTimeout(s.conn, err))
+	}
 	return nil
+}
+
+// unpin lets another client of a priority group take over, if this one is still the pinned client.
+func (s *source) unpin(ctx context.Context) error {
+	if s.pinID == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, responseTime)
+	defer cancel()
+	info, err := s.consumer.Info(ctx)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(info.PriorityGroups, func(g jetstream.PriorityGroupState) bool { return g.PinnedClientID == s.pinID })
+	if i < 0 {
+		return nil
+	}
+	return requestUnpin(ctx, s.js, info, info.PriorityGroups[i].Group)
 }
 
 // nakParked requeues in the stream's order. The server redelivers in the order of the naks, ahead
@@ -66,9 +89,9 @@ func (s *source) nakParked(ctx context.Context) error {
 	parked := slices.DeleteFunc(s.parked.Drain(), (*Delivery).Lost)
 	slices.SortFunc(parked, func(a, b *Delivery) int { return cmp.Compare(a.meta.Sequence.Stream, b.meta.Sequence.Stream) })
 	for i, d := range parked {
-		nak := func() error { return d.send(wordNak) }
+		nak := func() error { return d.msg.NakWithDelay(0) }
 		if i == len(parked)-1 { // the server queues naks, and the next Run's fetch must not overtake them
-			nak = func() error { return d.request(ctx, wordNak) }
+			nak = func() error { return confirm(ctx, s.conn, d.msg, wordNak) }
 		}
 		if err := d.deadline.Settle(ctx, idem.Requeue, nak); err != nil {
 			return err

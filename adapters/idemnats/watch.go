@@ -14,9 +14,13 @@ import (
 	"github.com/idem-go/idem/internal/backoff"
 )
 
-// watchInterval is how often the consumer's configuration is read. The server announces no
-// change of it, and while all workers are busy no fetch finds that the consumer is gone.
-const watchInterval = 2 * time.Second
+// How often the consumer's configuration is read. The server announces no change of it, and while
+// all workers are busy no fetch finds that the consumer is gone. Each read costs the server an
+// advisory, and an idle consumer has no deadlines to keep.
+const (
+	watchInterval     = 2 * time.Second
+	idleWatchInterval = 20 * time.Second
+)
 
 // configure adopts the consumer's configuration, or says why messages would be lost with it.
 func (s *source) configure(config jetstream.ConsumerConfig) error {
@@ -44,7 +48,7 @@ func (s *source) startWatching(stop func()) (stopWatching func() error) {
 	result := make(chan error, 1)
 	go func() {
 		defer stop()
-		w := watcher{source: s}
+		w := watcher{source: s, down: s.consumer.CachedInfo().Paused}
 		result <- w.watch(ctx)
 	}()
 	return func() error {
@@ -56,17 +60,38 @@ func (s *source) startWatching(stop func()) (stopWatching func() error) {
 type watcher struct {
 	source   *source
 	missing  bool // the previous check found no consumer
-	down     bool // the watcher has reported the link as down
+	down     bool // the consumer was paused, missing or unreachable
 	warnings backoff.Throttle
 }
 
 func (w *watcher) watch(ctx context.Context) error {
-	for backoff.Sleep(ctx, watchInterval) {
+	for w.awaitCheck(ctx) {
 		if err := w.check(ctx); err != nil {
 			return fmt.Errorf("idemnats: consumer %s: %w", w.source.name, err)
 		}
 	}
 	return nil
+}
+
+// awaitCheck waits until the next check is due. It returns false when ctx ends.
+func (w *watcher) awaitCheck(ctx context.Context) bool {
+	backoff.Sleep(ctx, watchInterval)
+	if !w.down && w.source.held.Load() == 0 {
+		select {
+		case <-w.source.checkDue:
+		case <-time.After(idleWatchInterval - watchInterval):
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err() == nil
+}
+
+// requestCheck ends the longer wait of an idle consumer's watcher.
+func (s *source) requestCheck() {
+	select {
+	case s.checkDue <- struct{}{}:
+	default:
+	}
 }
 
 // check returns an error only if it is final.
@@ -116,5 +141,5 @@ func (s *source) info(ctx context.Context) (*jetstream.ConsumerInfo, error) {
 	if errors.Is(err, context.DeadlineExceeded) && s.conn.FlushTimeout(responseTime) != nil {
 		return nil, fmt.Errorf("%w: no response to a ping", nats.ErrDisconnected)
 	}
-	return info, err
+	return info, explainTimeout(s.conn, err)
 }

@@ -2,7 +2,9 @@ package idemnats
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"strconv"
 	"strings"
@@ -10,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/adapter"
 )
 
@@ -19,66 +22,36 @@ const (
 	maxHeaderBlock      = math.MaxUint16 // JetStream stores no more
 )
 
-// The headers that carry a message's id through the dead letters and back. Nats-Msg-Id can't: the
-// stream would drop the redriven message as a duplicate.
-const (
-	msgIDHeader    = "idem-msg-id"   // no longer than Nats-Msg-Id, so it always fits
-	positionHeader = "idem-position" // for a message without Nats-Msg-Id
-)
-
-// restoreID gives a redriven message the headers that it was published with, so that a handler that
-// forwards them passes on no id of ours. It returns the message's first position, if that is its id.
-func restoreID(header nats.Header) (firstPosition string) {
-	if header.Get(jetstream.MsgIDHeader) != "" {
-		return ""
-	}
-	if id := header.Get(msgIDHeader); id != "" {
-		header.Set(jetstream.MsgIDHeader, id)
-	}
-	firstPosition = header.Get(positionHeader)
-	header.Del(msgIDHeader)
-	header.Del(positionHeader)
-	return firstPosition
-}
-
-// deadLetters is a stream for rejected messages. A message's subject is kept in the subject of its
-// dead letter, where it doesn't count for any size limit.
-type deadLetters struct {
-	prefix string
-	js     jetstream.JetStream
-}
-
 // open checks that dead letters would be kept, and would not come to the consumer again.
-func (l *deadLetters) open(ctx context.Context, js jetstream.JetStream, consumedStream string) error {
-	l.js = js
+func (l *DeadLetters) open(ctx context.Context, s *source) error {
+	l.js = s.js
 	stream, err := l.stream(ctx)
+	if errors.Is(err, jetstream.ErrStreamNotFound) {
+		return fmt.Errorf("%w: %w", idem.ErrInvalidOption, err)
+	}
 	if err != nil {
 		return err
 	}
 	switch config := stream.CachedInfo().Config; {
-	case config.Name == consumedStream:
-		return fmt.Errorf("the consumed stream %q stores these subjects, must be another stream", config.Name)
+	case config.Name == s.consumer.CachedInfo().Stream:
+		return fmt.Errorf("%w: the consumed stream %q stores these subjects, must be another stream", idem.ErrInvalidOption, config.Name)
 	case config.Retention == jetstream.InterestPolicy:
-		return fmt.Errorf("stream %q has the interest policy, which drops what nobody consumes, must have another", config.Name)
+		return fmt.Errorf("%w: stream %q has the interest policy, which drops what nobody consumes, must have another", idem.ErrInvalidOption, config.Name)
+	case evicts(config):
+		s.log(ctx, slog.LevelWarn, "idemnats: the dead-letter stream deletes old dead letters when it is full",
+			"stream", config.Name, "hint", "set DiscardNew, and with MaxMsgsPerSubject also DiscardNewPerSubject")
 	}
 	return nil
 }
 
-func (l *deadLetters) subjects() string { return l.prefix + ".>" }
-
-func (l *deadLetters) stream(ctx context.Context) (jetstream.Stream, error) {
-	if err := checkSubject(l.prefix); err != nil {
-		return nil, err
-	}
-	name, err := l.js.StreamNameBySubject(ctx, l.subjects())
-	if err != nil {
-		return nil, fmt.Errorf("looking up the stream that stores %q: %w", l.subjects(), err)
-	}
-	return l.js.Stream(ctx, name)
+// evicts reports whether a stream makes room for new messages by deleting old ones.
+func evicts(config jetstream.StreamConfig) bool {
+	return config.Discard == jetstream.DiscardOld && (config.MaxMsgs > 0 || config.MaxBytes > 0) ||
+		config.MaxMsgsPerSubject > 0 && !config.DiscardNewPerSubject
 }
 
 // add returns when the stream has stored the dead letter of d.
-func (l *deadLetters) add(ctx context.Context, d *Delivery, reason string) error {
+func (l *DeadLetters) add(ctx context.Context, d *Delivery, reason string) error {
 	if d.Lost() {
 		return adapter.ErrLost
 	}
@@ -86,7 +59,7 @@ func (l *deadLetters) add(ctx context.Context, d *Delivery, reason string) error
 		return err
 	}
 	limit := int(l.js.Conn().MaxPayload())
-	_, err := l.js.PublishMsg(ctx, l.encode(d, reason, limit))
+	err := l.write(ctx, l.encode(d, reason, limit))
 	if !isTooLarge(err) {
 		return err
 	}
@@ -97,13 +70,23 @@ func (l *deadLetters) add(ctx context.Context, d *Delivery, reason string) error
 	if size := int(stream.CachedInfo().Config.MaxMsgSize); size > 0 {
 		limit = min(limit, size)
 	}
-	_, err = l.js.PublishMsg(ctx, l.encode(d, reason, limit))
+	return l.write(ctx, l.encode(d, reason, limit))
+}
+
+// write prefers a second dead letter to waiting until the stream forgets an id that it has refused.
+func (l *DeadLetters) write(ctx context.Context, letter *nats.Msg) error {
+	_, err := store(ctx, l.js, letter)
+	if errors.Is(err, errNotStored) {
+		letter.Header.Del(jetstream.MsgIDHeader)
+		_, err = store(ctx, l.js, letter)
+	}
 	return err
 }
 
-// encode returns the dead letter of d, with those of idem's headers that fit into limit bytes.
-func (l *deadLetters) encode(d *Delivery, reason string, limit int) *nats.Msg {
-	msg := &nats.Msg{Subject: l.prefix + "." + d.msg.Subject, Header: publisherHeaders(d.msg.Header), Data: d.msg.Data}
+// encode returns the dead letter of d, with those of idem's headers that fit into limit bytes. The
+// message's subject is kept in that of the dead letter, where it doesn't count for any size limit.
+func (l *DeadLetters) encode(d *Delivery, reason string, limit int) *nats.Msg {
+	msg := &nats.Msg{Subject: l.prefix + "." + d.msg.Subject(), Header: publisherHeaders(d.msg.Headers()), Data: d.msg.Data()}
 	var optional []adapter.Header
 	if id := d.Header(jetstream.MsgIDHeader); id != "" {
 		msg.Header.Set(msgIDHeader, id)

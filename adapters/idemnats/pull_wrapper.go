@@ -1,0 +1,58 @@
+package idemnats
+
+import (
+	"context"
+	"errors"
+	"reflect"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// clientPatience is how long after the expiry of a request the client's Fetch waits for a response.
+const clientPatience = time.Second
+
+// isWrapper reports whether a consumer's type isn't one of the client's, which are unexported.
+func isWrapper(consumer jetstream.Consumer) bool {
+	t := reflect.TypeOf(consumer)
+	return t.Kind() != reflect.Pointer || t.Elem().PkgPath() != reflect.TypeFor[jetstream.Consumer]().PkgPath()
+}
+
+// wrapperPuller pulls through the Fetch of the user's wrapper, which may change or trace messages.
+type wrapperPuller struct {
+	conn     *nats.Conn
+	consumer jetstream.Consumer
+}
+
+func (p wrapperPuller) pull(_ context.Context, req pullRequest, deliver func(jetstream.Msg)) error {
+	opts := []jetstream.FetchOpt{jetstream.FetchMaxWait(req.Expires)}
+	if req.Group != "" {
+		opts = append(opts, jetstream.FetchPriorityGroup(req.Group))
+	}
+	sent, empty := time.Now(), true
+	batch, err := p.consumer.Fetch(req.Batch, opts...)
+	if err != nil {
+		return err
+	}
+	for msg := range batch.Messages() {
+		empty = false
+		deliver(wrapperMsg{Msg: msg, header: msg.Headers()})
+	}
+	switch err := batch.Error(); {
+	case errors.Is(err, jetstream.ErrPinIDMismatch):
+		return nil
+	case err == nil && empty && time.Since(sent) >= req.Expires+clientPatience:
+		return errors.Join(errNoResponse, p.conn.LastError())
+	default:
+		return err
+	}
+}
+
+// wrapperMsg keeps the edits of restoreID, even if the wrapper builds its headers on each call.
+type wrapperMsg struct {
+	jetstream.Msg
+	header nats.Header
+}
+
+func (m wrapperMsg) Headers() nats.Header { return m.header }
