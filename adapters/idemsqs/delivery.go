@@ -20,6 +20,7 @@ import (
 type Delivery struct {
 	source      *source
 	msg         types.Message
+	firstID     string    // the MessageId before any redrive
 	askedAt     time.Time // SQS has sent the message no earlier
 	deadline    adapter.Deadline
 	chain       groupChain
@@ -28,6 +29,18 @@ type Delivery struct {
 
 	deadLetterSent bool // used only within a call of settle
 }
+
+var _ interface {
+	idem.Delivery
+	idem.BrokerDeadLetterer
+	idem.DeadLetterer
+	idem.DeliveryCounter
+	idem.Extender
+	idem.Grouper
+	idem.HeaderGetter
+	idem.SystemNamer
+	idem.WaitLimiter
+} = (*Delivery)(nil)
 
 // NewDelivery returns a delivery for a handler's unit test. It needs no SQS: settling succeeds,
 // and [Delivery.Settled] shows what the handler did. The queue is a name or a URL.
@@ -38,6 +51,7 @@ func NewDelivery(queue string, msg types.Message) *Delivery {
 
 func newDelivery(ctx context.Context, s *source, msg types.Message) *Delivery {
 	d := &Delivery{source: s, msg: msg}
+	d.firstID = takeFirstID(&d.msg, s.queueURL)
 	d.waitCtx, d.stopWaiting = context.WithCancel(context.WithoutCancel(ctx))
 	return d
 }
@@ -78,9 +92,10 @@ func (d *Delivery) deliveries() int {
 }
 
 // Identity returns the MessageId, or the id of [WithID], with the queue's name, or that of
-// [WithDestination].
+// [WithDestination]. A message that [Redrive] has moved keeps its first MessageId as its id.
 func (d *Delivery) Identity() (idem.Identity, error) {
-	return idem.IDAt(d.source.id(d.msg), d.source.name), nil
+	id, err := d.source.id(d)
+	return idem.IDAt(id, d.source.name), err
 }
 
 // Settled returns how the delivery was settled.
@@ -94,6 +109,14 @@ func (d *Delivery) HasDeadLetters() bool { return true }
 // for the redrive policy. It turns false an hour before SQS refuses to extend the message.
 func (d *Delivery) CountsDeliveries() bool {
 	return time.Since(d.askedAt) < maxVisibility-time.Hour
+}
+
+// BrokerDeadLetters reports whether the queue is known to have a redrive policy, and whether this is
+// the last delivery that it allows. [Run] reads the policy only if messages can have groups.
+func (d *Delivery) BrokerDeadLetters() (enabled, onNextRequeue bool) {
+	limit := d.source.maxReceiveCount.Load()
+	enabled = limit > 0 && d.CountsDeliveries() // or an outage would keep the message beyond 12 hours
+	return enabled, enabled && int64(d.deliveries()) >= limit
 }
 
 // Lost reports whether the visibility timeout is over: this message's, or in a FIFO queue that

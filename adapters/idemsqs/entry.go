@@ -53,9 +53,9 @@ func token(text string) *string {
 
 // entrySize counts as SQS does.
 func entrySize(entry types.SendMessageBatchRequestEntry) int {
-	size := len(*entry.MessageBody)
+	size := len(aws.ToString(entry.MessageBody))
 	for name, value := range entry.MessageAttributes {
-		size += len(name) + len(stringType) + len(*value.StringValue)
+		size += len(name) + len(aws.ToString(value.DataType)) + len(aws.ToString(value.StringValue)) + len(value.BinaryValue)
 	}
 	return size
 }
@@ -68,7 +68,7 @@ func checkEntry(entry types.SendMessageBatchRequestEntry) error {
 	if n := len(entry.MessageAttributes); n > maxAttributes {
 		return fmt.Errorf("its headers, id and key need %d attributes, SQS allows %d", n, maxAttributes)
 	}
-	if err := checkText(*entry.MessageBody); err != nil {
+	if err := checkText(aws.ToString(entry.MessageBody)); err != nil {
 		return fmt.Errorf("the body %w", err)
 	}
 	for name, value := range entry.MessageAttributes {
@@ -76,11 +76,30 @@ func checkEntry(entry types.SendMessageBatchRequestEntry) error {
 			return fmt.Errorf(`the header name %q must be up to %d letters, digits, "_", "-" and single inner dots, and not begin with "AWS." or "Amazon."`,
 				name, maxAttributeName)
 		}
-		if err := checkText(*value.StringValue); err != nil {
+		if err := checkValue(value); err != nil {
 			return fmt.Errorf("the header %q %w", name, err)
 		}
 	}
+	for name, value := range entry.MessageSystemAttributes {
+		if value.DataType == nil {
+			return fmt.Errorf("the system attribute %q %w", name, errNoDataType)
+		}
+	}
 	return nil
+}
+
+// errNoDataType is a mistake of a hook for which the SDK would refuse the whole request.
+var errNoDataType = errors.New("has no DataType")
+
+func checkValue(value types.MessageAttributeValue) error {
+	switch {
+	case value.DataType == nil:
+		return errNoDataType
+	case len(value.BinaryValue) > 0:
+		return nil
+	default:
+		return checkText(aws.ToString(value.StringValue))
+	}
 }
 
 // checkText accepts the characters of XML. It can't be left to SQS: the SDK would replace

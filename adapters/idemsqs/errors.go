@@ -68,7 +68,7 @@ func isRefusal(err error) bool {
 // isBadMessage reports whether SQS has refused a message for its size or content.
 func isBadMessage(err error) bool {
 	switch errorCode(err) {
-	case "InvalidParameterValue", "InvalidParameterValueException", "InvalidMessageContents", "BatchRequestTooLong":
+	case "InvalidParameterValue", "InvalidParameterValueException", "InvalidMessageContents", "BatchRequestTooLong", "MissingParameter":
 		return true
 	default:
 		return false

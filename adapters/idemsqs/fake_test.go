@@ -151,6 +151,8 @@ func (f *fake) do(r *http.Request, op string, in request) (any, error) {
 	}
 	defer f.wake()
 	switch op {
+	case "GetQueueAttributes":
+		return q.attributes(), nil
 	case "SendMessage":
 		return f.send(q, in)
 	case "ReceiveMessage":
@@ -222,6 +224,17 @@ func (f *fake) send(q *fakeQueue, in request) (any, error) {
 	return map[string]string{"MessageId": m.MessageId, "MD5OfMessageBody": m.MD5OfBody}, nil
 }
 
+func (q *fakeQueue) attributes() map[string]map[string]string {
+	visible := slices.DeleteFunc(slices.Clone(q.messages), (*fakeMessage).inFlight)
+	attributes := map[string]string{"ApproximateNumberOfMessages": strconv.Itoa(len(visible))}
+	if q.maxReceive > 0 {
+		attributes["RedrivePolicy"] = fmt.Sprintf(`{"deadLetterTargetArn":%q,"maxReceiveCount":%d}`, arn(q.dead), q.maxReceive)
+	}
+	return map[string]map[string]string{"Attributes": attributes}
+}
+
+func arn(queue string) string { return "arn:aws:sqs:eu-central-1:1:" + path.Base(queue) }
+
 func (q *fakeQueue) isDuplicate(id string) bool {
 	if id != "" && time.Since(q.sent[id]) < 5*time.Minute {
 		return true
@@ -266,6 +279,7 @@ func (f *fake) take(q *fakeQueue, in request) (found []fakeMessage) {
 		}
 		if q.maxReceive > 0 && m.received >= q.maxReceive {
 			q.messages = slices.DeleteFunc(q.messages, func(other *fakeMessage) bool { return other == m })
+			m.Attributes["DeadLetterQueueSourceArn"] = arn(in.QueueUrl)
 			f.queues[q.dead].messages = append(f.queues[q.dead].messages, m)
 			continue
 		}

@@ -38,6 +38,10 @@ func Run(ctx context.Context, client *sqs.Client, queueURL string, r *Receiver, 
 		return err
 	}
 	s.connect(client, r)
+	if isFIFO(queueURL) || r.Group != nil { // without groups, the policy changes no decision
+		stopFollowing := s.followPolicy(ctx)
+		defer stopFollowing()
+	}
 	f := newFetcher(ctx, s, r, workers)
 
 	// Unhandled messages are requeued when ctx ends, not only after the last handler.

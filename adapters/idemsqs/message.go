@@ -1,6 +1,7 @@
 package idemsqs
 
 import (
+	"strconv"
 	"strings"
 	"time"
 
@@ -25,6 +26,21 @@ func isFIFO(queueURL string) bool { return strings.HasSuffix(queueURL, ".fifo") 
 
 func messageID(msg types.Message) string { return aws.ToString(msg.MessageId) }
 
+func bodyBytes(msg types.Message) []byte { return []byte(aws.ToString(msg.Body)) }
+
+func attribute(msg types.Message, name string) string {
+	return aws.ToString(msg.MessageAttributes[name].StringValue)
+}
+
+// sentAt returns the zero time if SQS has told none.
+func sentAt(msg types.Message) time.Time {
+	sent, err := strconv.ParseInt(systemAttribute(msg, types.MessageSystemAttributeNameSentTimestamp), 10, 64)
+	if err != nil {
+		return time.Time{}
+	}
+	return time.UnixMilli(sent)
+}
+
 func groupID(msg types.Message) string {
 	return systemAttribute(msg, types.MessageSystemAttributeNameMessageGroupId)
 }
@@ -46,7 +62,7 @@ func forwarded(msg types.Message, queueURL string) *sqs.SendMessageInput {
 		MessageAttributes: make(map[string]types.MessageAttributeValue),
 	}
 	for name, value := range msg.MessageAttributes {
-		if !adapter.IsDeadLetterHeader(name) {
+		if !adapter.IsDeadLetterHeader(name) && name != adapter.FirstIDHeader {
 			in.MessageAttributes[name] = value
 		}
 	}

@@ -4,10 +4,11 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemid"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/idreader"
 )
 
 // Option changes how [Run] handles messages.
@@ -15,13 +16,34 @@ type Option func(s *source) error
 
 // WithID sets the function that returns the id of a message. The default is its MessageId,
 // which is the same when the message is delivered again, but not when it was sent twice. The
-// id must be the same for all duplicates of a message; "" means that there is none.
+// id must be the same for all duplicates of a message; "" means that there is none. The function
+// sees a redriven message with its first MessageId.
 func WithID(id func(types.Message) string) Option {
 	return func(s *source) error {
 		if id == nil {
 			return fmt.Errorf("%w: idemsqs.WithID(nil): the function must not be nil", idem.ErrInvalidOption)
 		}
-		s.id = id
+		s.id = func(d *Delivery) (string, error) {
+			msg := d.msg
+			msg.MessageId = &d.firstID
+			return id(msg), nil
+		}
+		return nil
+	}
+}
+
+// WithIDFrom takes the id that another producer has put into the attributes or the body, as in
+// WithIDFrom(idemid.SNS). A message without one has its MessageId. An error of read is a failure
+// of that message.
+func WithIDFrom(read idemid.Func) Option {
+	return func(s *source) error {
+		if read == nil {
+			return fmt.Errorf("%w: idemsqs.WithIDFrom(nil): the function must not be nil", idem.ErrInvalidOption)
+		}
+		ids := idreader.New(read)
+		s.id = func(d *Delivery) (string, error) {
+			return ids.ID(idemid.Message{Header: d.Header, Body: bodyBytes(d.msg)}, func() string { return d.firstID }, s.logger, s.name)
+		}
 		return nil
 	}
 }
@@ -30,7 +52,7 @@ func WithID(id func(types.Message) string) Option {
 // message without it has its MessageId.
 func WithOutboxID() Option {
 	return WithID(func(msg types.Message) string {
-		return cmp.Or(aws.ToString(msg.MessageAttributes[idemoutbox.IDHeader].StringValue), messageID(msg))
+		return cmp.Or(attribute(msg, idemoutbox.IDHeader), messageID(msg))
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/adapter"
 )
 
 // publishRequests is how many requests a call of Publish has in flight: as many as the SDK keeps
@@ -24,10 +25,21 @@ const publishRequests = 10
 // there the Key is in the attribute [idemoutbox.KeyHeader].
 type Publisher struct {
 	client *sqs.Client
+	hook   *adapter.Hook[types.SendMessageBatchRequestEntry] // a pointer keeps Publisher comparable
 }
 
 // NewPublisher returns a Publisher. It needs the IAM permission sqs:SendMessage, and no closing.
 func NewPublisher(client *sqs.Client) *Publisher { return &Publisher{client: client} }
+
+// WithHook sets a function that edits each entry before it is checked and sent, and returns p. Call
+// it before the first use of p. The Publisher sets the entry's Id afterwards.
+//
+// The hook may run concurrently, and must not change m. Its error or panic fails that message alone,
+// which is retried unless the error is [idemoutbox.Permanent].
+func (p *Publisher) WithHook(hook func(ctx context.Context, m idemoutbox.Message, out *types.SendMessageBatchRequestEntry) error) *Publisher {
+	p.hook = (*adapter.Hook[types.SendMessageBatchRequestEntry])(&hook)
+	return p
+}
 
 // sendBatch is the messages of one request.
 type sendBatch struct {
@@ -44,7 +56,7 @@ func (p *Publisher) Publish(ctx context.Context, msgs []idemoutbox.Message) []er
 	if p.client == nil {
 		return slices.Repeat([]error{errors.New("idemsqs: NewPublisher: the client is nil")}, len(msgs))
 	}
-	batches, results := packBatches(msgs)
+	batches, results := p.packBatches(ctx, msgs)
 	semaphore := make(chan struct{}, publishRequests)
 	concurrently(batches, func(b *sendBatch) {
 		semaphore <- struct{}{}
@@ -65,13 +77,13 @@ func (p *Publisher) Publish(ctx context.Context, msgs []idemoutbox.Message) []er
 }
 
 // packBatches returns the requests for msgs, and the errors of those that are in none.
-func packBatches(msgs []idemoutbox.Message) (batches []*sendBatch, errs []error) {
+func (p *Publisher) packBatches(ctx context.Context, msgs []idemoutbox.Message) (batches []*sendBatch, errs []error) {
 	errs = make([]error, len(msgs))
 	open := make(map[string]*sendBatch) // by queue
 	for i, m := range msgs {
-		entry := newEntry(m)
-		if err := checkEntry(entry); err != nil {
-			errs[i] = idemoutbox.Permanent(err)
+		entry, err := p.encode(ctx, m)
+		if err != nil {
+			errs[i] = err
 			continue
 		}
 		b, size := open[m.Topic], entrySize(entry)
@@ -85,6 +97,16 @@ func packBatches(msgs []idemoutbox.Message) (batches []*sendBatch, errs []error)
 		b.size += size
 	}
 	return batches, errs
+}
+
+func (p *Publisher) encode(ctx context.Context, m idemoutbox.Message) (types.SendMessageBatchRequestEntry, error) {
+	entry := newEntry(m)
+	if p.hook != nil {
+		if err := p.hook.Call(ctx, m, &entry); err != nil {
+			return entry, err
+		}
+	}
+	return entry, idemoutbox.Permanent(checkEntry(entry))
 }
 
 func (p *Publisher) send(ctx context.Context, queueURL string, entries []types.SendMessageBatchRequestEntry) []error {

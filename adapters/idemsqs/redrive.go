@@ -1,148 +1,135 @@
 package idemsqs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"path"
-	"slices"
-	"strconv"
-	"sync"
-	"time"
 
-	awsmiddleware "github.com/aws/aws-sdk-go-v2/aws/middleware"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/idem-go/idem"
-	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/adapter"
 )
 
-const (
-	// redriveWait is the long poll after which the dead-letter queue counts as empty.
-	redriveWait = 2 * time.Second
+// Redrive moves all dead letters in the queue at fromURL to the queue at toURL, as
+// [DeadLetters.Redrive] does.
+func Redrive(ctx context.Context, client *sqs.Client, fromURL, toURL string) (moved int, err error) {
+	return NewDeadLetters(client, fromURL, toURL).Redrive(ctx, idemdlq.Filter{}, nil)
+}
 
-	// redrivePatience ends a redrive that has received only newer dead letters for this long.
-	redrivePatience = 10 * time.Second
-
-	// redriveVisibility is enough to move the messages of a response one after the other.
-	redriveVisibility = maxBatch * callTimeout
-)
-
-// Redrive moves the dead letters in the queue at fromURL to the queue at toURL, where they run
-// again, and returns how many it has moved. Both queues are standard, or both FIFO. It leaves
-// dead letters that arrive meanwhile, so it ends even if the messages fail again.
+// Redrive moves the dead letters that the filter selects, and returns how many it has moved. It
+// leaves dead letters that arrive meanwhile, so it ends even if the messages fail again.
 //
 // A message keeps its body, group, trace header and attributes, except for those that describe a
-// dead letter. It gets a new MessageId and MessageDeduplicationId. It is deleted only after SQS
-// has confirmed it, so a failure in between leaves it in both queues.
+// dead letter. It gets a new MessageId and MessageDeduplicationId; if there is room, the attribute
+// idem-first-id keeps its id for [Run]. It is deleted only after SQS has confirmed it, so a failure
+// in between leaves it in both queues.
 //
 // A message that the other queue refuses stays, in a FIFO queue with the rest of its group.
 // Redrive moves the others and returns that error. Any other error ends it at once.
-func Redrive(ctx context.Context, client *sqs.Client, fromURL, toURL string) (moved int, err error) {
-	if client == nil {
-		return 0, fmt.Errorf("%w: idemsqs.Redrive: the client is nil", idem.ErrInvalidOption)
-	}
-	if fromURL == "" || toURL == "" || fromURL == toURL || isFIFO(fromURL) != isFIFO(toURL) {
+func (l *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
+	if l.fromURL == "" || l.toURL == "" || l.fromURL == l.toURL || isFIFO(l.fromURL) != isFIFO(l.toURL) {
 		return 0, fmt.Errorf("%w: idemsqs.Redrive from %q to %q: must be the URLs of two queues of the same kind, standard or FIFO",
-			idem.ErrInvalidOption, fromURL, toURL)
+			idem.ErrInvalidOption, l.fromURL, l.toURL)
 	}
-	r := &redrive{from: newQueueClient(client, fromURL), toURL: toURL, held: make(map[string]*string)}
-	r.run(ctx)
-	r.releaseHeld(ctx)
-	if err := errors.Join(r.refusal, r.failure); err != nil {
-		return r.moved, fmt.Errorf("idemsqs: Redrive from %s to %s: %w", path.Base(fromURL), path.Base(toURL), err)
+	if err := l.validate(filter); err != nil {
+		return 0, fmt.Errorf("idemsqs: Redrive: %w", err)
+	}
+	r := &redrive{scan: newScan(l.client, l.fromURL, filter), toURL: l.toURL, progress: progress, stuck: make(map[string]bool)}
+	if err := r.run(ctx); err != nil {
+		return r.moved, fmt.Errorf("idemsqs: Redrive from %s to %s: %w", path.Base(l.fromURL), path.Base(l.toURL), err)
 	}
 	return r.moved, nil
 }
 
 // redrive is one call of Redrive.
 type redrive struct {
-	from   *queueClient
-	toURL  string
-	cutoff time.Time // by the clock of SQS; messages that are sent from then on stay
+	scan     *scan
+	toURL    string
+	progress func(idemdlq.Letter)
 
-	mu       sync.Mutex // for the goroutines that work on a response
-	moved    int
-	lastMove time.Time
-	held     map[string]*string // receipt handles of the messages that stay, by MessageId
-	refusal  error              // the first of a single message
-	failure  error              // the first of any other kind
+	moved   int
+	refusal error           // the first of a single message
+	stuck   map[string]bool // the keys of the sequences that have a refused message
 }
 
-func (r *redrive) run(ctx context.Context) {
-	for r.failure == nil {
-		msgs, err := r.receive(ctx)
+// sequence is a part of a response whose order has to be kept.
+type sequence struct {
+	key   string
+	msgs  []types.Message
+	moved int
+	err   error // of the first message that stays
+}
+
+func (r *redrive) run(ctx context.Context) (err error) {
+	if r.scan.filter.Selective() {
+		if err := r.scan.prepareToSkip(ctx); err != nil {
+			return err
+		}
+	}
+	defer func() { err = errors.Join(r.refusal, err, r.scan.release(ctx)) }()
+	for {
+		msgs, err := r.scan.next(ctx)
 		if len(msgs) == 0 {
-			r.failure = err
-			return
+			return err
 		}
-		concurrently(r.sequences(msgs), func(sequence []types.Message) { r.moveInOrder(ctx, sequence) })
-		if time.Since(r.lastMove) > redrivePatience {
-			return
+		sequences := r.split(msgs)
+		concurrently(sequences, func(s *sequence) { r.moveInOrder(ctx, s) })
+		for _, s := range sequences {
+			err = cmp.Or(err, r.record(s))
+		}
+		if err != nil {
+			return err
 		}
 	}
 }
 
-func (r *redrive) receive(ctx context.Context) ([]types.Message, error) {
-	if ctx.Err() != nil {
-		return nil, ctx.Err()
-	}
-	out, err := r.from.receive(ctx, maxBatch, redriveWait, redriveVisibility)
-	if err != nil {
-		return nil, err
-	}
-	if r.cutoff.IsZero() && len(out.Messages) > 0 {
-		now, ok := awsmiddleware.GetServerTime(out.ResultMetadata)
-		if !ok {
-			now = time.Now()
-		}
-		// A response tells the time in whole seconds. Once the next one has begun, whatever is
-		// moved and comes back is newer than the cutoff.
-		r.cutoff = now.Add(time.Second)
-		backoff.Sleep(ctx, time.Second)
-		r.lastMove = time.Now()
-	}
-	return out.Messages, nil
-}
-
-// sequences splits a response into the parts whose order has to be kept.
-func (r *redrive) sequences(msgs []types.Message) [][]types.Message {
-	if !isFIFO(r.toURL) {
-		return slices.Collect(slices.Chunk(msgs, 1))
-	}
-	groups := make(map[string][]types.Message)
+func (r *redrive) split(msgs []types.Message) (sequences []*sequence) {
+	byKey := make(map[string]*sequence)
 	for _, msg := range msgs {
-		groups[groupID(msg)] = append(groups[groupID(msg)], msg)
-	}
-	return slices.Collect(maps.Values(groups))
-}
-
-// moveInOrder moves messages up to the first that has to stay. The rest is held invisible until
-// the end, so that other messages are received.
-func (r *redrive) moveInOrder(ctx context.Context, msgs []types.Message) {
-	moved := 0
-	for moved < len(msgs) && !r.isNew(msgs[moved]) {
-		if err := r.move(ctx, msgs[moved]); err != nil {
-			r.recordError(fmt.Errorf("message %s: %w", messageID(msgs[moved]), err))
-			break
+		key := messageID(msg)
+		if isFIFO(r.toURL) {
+			key = groupID(msg)
 		}
-		moved++
+		if r.stuck[key] {
+			continue
+		}
+		if byKey[key] == nil {
+			byKey[key] = &sequence{key: key}
+			sequences = append(sequences, byKey[key])
+		}
+		byKey[key].msgs = append(byKey[key].msgs, msg)
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if moved > 0 {
-		r.moved += moved
-		r.lastMove = time.Now()
-	}
-	for _, msg := range msgs[moved:] {
-		r.held[messageID(msg)] = msg.ReceiptHandle
+	return sequences
+}
+
+func (r *redrive) moveInOrder(ctx context.Context, s *sequence) {
+	for _, msg := range s.msgs {
+		if err := r.move(ctx, msg); err != nil {
+			s.err = fmt.Errorf("message %s: %w", messageID(msg), err)
+			return
+		}
+		s.moved++
 	}
 }
 
-func (r *redrive) isNew(msg types.Message) bool {
-	sent, _ := strconv.ParseInt(systemAttribute(msg, types.MessageSystemAttributeNameSentTimestamp), 10, 64)
-	return sent >= r.cutoff.UnixMilli()
+// record counts what was moved. It returns an error that ends the redrive.
+func (r *redrive) record(s *sequence) error {
+	for _, msg := range s.msgs[:s.moved] {
+		r.scan.deleted(msg)
+		r.moved++
+		if r.progress != nil {
+			r.progress(newLetter(msg))
+		}
+	}
+	if isBadMessage(s.err) {
+		r.refusal, r.stuck[s.key] = cmp.Or(r.refusal, s.err), true
+		return nil
+	}
+	return s.err
 }
 
 // move, once begun, isn't cancelled with ctx, which could leave the message in both queues.
@@ -152,31 +139,21 @@ func (r *redrive) move(ctx context.Context, msg types.Message) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
 	defer cancel()
-	if _, err := r.from.client.SendMessage(ctx, forwarded(msg, r.toURL)); err != nil {
+	if err := r.send(ctx, msg); err != nil {
 		return err
 	}
-	return r.from.delete(ctx, msg.ReceiptHandle)
+	return r.scan.queue.delete(ctx, msg.ReceiptHandle)
 }
 
-func (r *redrive) recordError(err error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	first := &r.failure
-	if isBadMessage(err) {
-		first = &r.refusal
-	}
-	if *first == nil {
-		*first = err
-	}
-}
-
-// releaseHeld makes the messages that stay visible again.
-func (r *redrive) releaseHeld(ctx context.Context) {
-	concurrently(slices.Collect(maps.Values(r.held)), func(handle *string) {
-		err := r.from.requeue(context.WithoutCancel(ctx), handle, 0)
-		expired := isStaleHandle(err) || isBadMessage(err) // SQS has both codes for it
-		if err != nil && !expired {
-			r.recordError(fmt.Errorf("a dead letter stays invisible for up to %v: %w", redriveVisibility, err))
+// send sends a message with its first id, or without if that doesn't fit.
+func (r *redrive) send(ctx context.Context, msg types.Message) error {
+	client := r.scan.queue.client
+	if in := forwarded(msg, r.toURL); len(in.MessageAttributes) < maxAttributes {
+		in.MessageAttributes[adapter.FirstIDHeader] = firstIDAttribute(deadLetterFirstID(msg, r.toURL), msg, r.toURL)
+		if _, err := client.SendMessage(ctx, in); !isBadMessage(err) {
+			return err
 		}
-	})
+	}
+	_, err := client.SendMessage(ctx, forwarded(msg, r.toURL))
+	return err
 }

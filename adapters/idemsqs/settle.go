@@ -28,7 +28,8 @@ func (d *Delivery) Requeue(ctx context.Context, cause error) error {
 }
 
 // Postpone makes SQS deliver the message again after a delay. A handler that can't do its work
-// yet returns d.Postpone(ctx, time.Hour), for example. In a FIFO queue its group waits too.
+// yet returns d.Postpone(ctx, time.Hour), for example. In a FIFO queue its group waits too, unless
+// this is the last delivery that the redrive policy allows.
 //
 // The delay is rounded up to whole seconds, and cut to what SQS allows: just under 12 hours from
 // the arrival of the message. If SQS can't be reached, the error is [idem.Transient].
@@ -36,6 +37,11 @@ func (d *Delivery) Postpone(ctx context.Context, delay time.Duration) error {
 	err := d.settle(ctx, idem.Requeue, func() error {
 		if err := d.changeVisibility(ctx, delay); err != nil {
 			return err
+		}
+		if _, last := d.BrokerDeadLetters(); last {
+			// The group goes on. Requeued with the message, it would be dead-lettered with it.
+			d.chain.finished.Store(true)
+			return nil
 		}
 		concurrently(d.chain.followers(), func(follower *Delivery) { follower.withdraw(ctx) })
 		return nil

@@ -21,7 +21,7 @@ import (
 type source struct {
 	queueURL    string
 	name        string // the destination of its messages
-	id          func(types.Message) string
+	id          func(*Delivery) (string, error)
 	deadLetters string        // a URL, or "" for the redrive policy
 	wait        time.Duration // of a long poll, and so of a stop
 	visibility  time.Duration
@@ -36,12 +36,14 @@ type source struct {
 	ordered  bool          // the Receiver keeps the order of the queue's groups
 	progress chan struct{} // has a value when the fetcher may have something to do
 
-	extensionsDown atomic.Bool // an extension has reported the link as down
+	extensionsDown   atomic.Bool // an extension has reported the link as down
+	warnedOfOutboxID atomic.Bool
+	maxReceiveCount  atomic.Int64 // of the redrive policy; 0 if there is none, or it is unknown
 }
 
 func newSource(queueURL string, opts []Option) (*source, error) {
 	s := &source{
-		queueURL: queueURL, name: path.Base(queueURL), id: messageID,
+		queueURL: queueURL, name: path.Base(queueURL), id: defaultID,
 		wait: 5 * time.Second, visibility: 30 * time.Second, delay: 30 * time.Second,
 	}
 	for _, opt := range opts {

@@ -19,7 +19,7 @@ func (d *Delivery) sendDeadLetter(ctx context.Context, cause error) error {
 	var (
 		reason     = adapter.Header{Name: adapter.ErrorHeader, Value: adapter.ErrorText(cause)}
 		short      = adapter.Header{Name: adapter.ErrorHeader, Value: adapter.Shorten(reason.Value, shortErrorText)}
-		origin     = adapter.Header{Name: adapter.OriginHeader, Value: d.source.name + "/" + messageID(d.msg)}
+		origin     = adapter.Header{Name: adapter.OriginHeader, Value: d.source.name + "/" + d.firstID}
 		deliveries = adapter.Header{Name: adapter.DeliveriesHeader, Value: strconv.Itoa(d.deliveries())}
 		err        error
 	)

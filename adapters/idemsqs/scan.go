@@ -1,0 +1,172 @@
+package idemsqs
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	awsmiddleware "github.com/aws/aws-sdk-go-v2/aws/middleware"
+	"github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/backoff"
+)
+
+const (
+	// scanWait is the long poll after which the dead-letter queue counts as empty.
+	scanWait = 2 * time.Second
+
+	// scanPatience ends a scan that has received only newer or known dead letters for this long.
+	scanPatience = 10 * time.Second
+
+	// scanVisibility is enough to move the messages of a response one after the other.
+	scanVisibility = maxBatch * callTimeout
+)
+
+// scan receives the dead letters that exist when it begins. It holds those that stay invisible
+// until release, so that SQS sends the others.
+type scan struct {
+	queue  *queueClient
+	filter idemdlq.Filter
+	cutoff time.Time              // by the clock of SQS; messages that are sent from then on are ignored
+	held   map[string]heldMessage // by MessageId
+
+	expected int  // about how many dead letters there were at the start; 0 if unknown
+	seen     int  // of those
+	selected int  // of those seen
+	repeated bool // SQS has sent one of those seen again
+}
+
+type heldMessage struct {
+	handle *string
+	blocks bool // its FIFO group may have dead letters that didn't fit into the response
+}
+
+func newScan(client *sqs.Client, url string, filter idemdlq.Filter) *scan {
+	return &scan{queue: newQueueClient(client, url), filter: filter, held: make(map[string]heldMessage)}
+}
+
+// prepareToSkip checks that dead letters can be received and left in the queue any number of times.
+func (s *scan) prepareToSkip(ctx context.Context) error {
+	attributes, err := s.queue.attributes(ctx)
+	if err != nil {
+		return err
+	}
+	if attributes.maxReceiveCount > 0 {
+		return fmt.Errorf("%w: the queue has a redrive policy, which would remove a dead letter that is looked at %d times",
+			idemdlq.ErrRefused, attributes.maxReceiveCount)
+	}
+	s.expected = attributes.visible
+	return nil
+}
+
+// next returns more dead letters that the filter selects. At the end it returns none.
+func (s *scan) next(ctx context.Context) ([]types.Message, error) {
+	for progress := time.Now(); !s.filter.LimitReached(s.selected); {
+		msgs, err := s.receive(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if len(msgs) == 0 {
+			return nil, s.checkGroups()
+		}
+		unseen := s.hold(msgs)
+		switch selected := s.choose(unseen); {
+		case len(selected) > 0:
+			return selected, nil
+		case len(unseen) > 0:
+			progress = time.Now()
+		case time.Since(progress) <= scanPatience:
+		case s.repeated:
+			return nil, fmt.Errorf("%w: only %d dead letters were seen within %v, after which SQS sends them again",
+				idemdlq.ErrRefused, s.seen, scanVisibility)
+		default:
+			return nil, s.checkGroups()
+		}
+	}
+	return nil, nil
+}
+
+func (s *scan) receive(ctx context.Context) ([]types.Message, error) {
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	size := maxBatch
+	if s.filter.Limit > 0 && !s.filter.Selective() { // use up no delivery of the others
+		size = min(size, s.filter.Limit-s.selected)
+	}
+	out, err := s.queue.receive(ctx, size, scanWait, scanVisibility)
+	if err != nil {
+		return nil, err
+	}
+	if s.cutoff.IsZero() && len(out.Messages) > 0 {
+		now, ok := awsmiddleware.GetServerTime(out.ResultMetadata)
+		if !ok {
+			now = time.Now()
+		}
+		// A response tells the time in whole seconds. Once the next one has begun, whatever is
+		// moved and comes back is newer than the cutoff.
+		s.cutoff = now.Add(time.Second).Truncate(time.Millisecond)
+		backoff.Sleep(ctx, time.Second)
+	}
+	return out.Messages, nil
+}
+
+// hold records a response, and returns its messages except for newer and known ones.
+func (s *scan) hold(msgs []types.Message) (unseen []types.Message) {
+	full := isFIFO(s.queue.url) && len(msgs) == maxBatch
+	for _, msg := range msgs {
+		_, known := s.held[messageID(msg)]
+		old := sentAt(msg).Before(s.cutoff)
+		s.held[messageID(msg)] = heldMessage{handle: msg.ReceiptHandle, blocks: full && old}
+		s.repeated = s.repeated || old && known
+		if old && !known {
+			unseen = append(unseen, msg)
+		}
+	}
+	s.seen += len(unseen)
+	return unseen
+}
+
+func (s *scan) choose(msgs []types.Message) (selected []types.Message) {
+	for _, msg := range msgs {
+		if !s.filter.LimitReached(s.selected) && s.filter.Match(newLetter(msg)) {
+			selected = append(selected, msg)
+			s.selected++
+		}
+	}
+	return selected
+}
+
+// deleted reports that a dead letter has left the queue.
+func (s *scan) deleted(msg types.Message) { delete(s.held, messageID(msg)) }
+
+// checkGroups returns an error if dead letters may be hidden behind those that are held.
+func (s *scan) checkGroups() error {
+	for _, msg := range s.held {
+		if msg.blocks && s.seen != s.expected {
+			return fmt.Errorf("%w: there may be more than the %d dead letters seen, since a FIFO queue shows at most the first %d of a group",
+				idemdlq.ErrRefused, s.seen, maxBatch)
+		}
+	}
+	return nil
+}
+
+// release makes the dead letters that stay visible again.
+func (s *scan) release(ctx context.Context) error {
+	var failure atomic.Pointer[error]
+	concurrently(slices.Collect(maps.Values(s.held)), func(msg heldMessage) {
+		err := s.queue.requeue(context.WithoutCancel(ctx), msg.handle, 0)
+		expired := isStaleHandle(err) || isBadMessage(err) // SQS has both codes for it
+		if err != nil && !expired {
+			failure.Store(&err)
+		}
+	})
+	if err := failure.Load(); err != nil {
+		return fmt.Errorf("a dead letter stays invisible for up to %v: %w", scanVisibility, *err)
+	}
+	return nil
+}
