@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // Opts returns the options that the client needs. Give them last, since a later option replaces
@@ -51,6 +52,12 @@ func (h hooks) OnNewClient(client *kgo.Client) { h.source.setClient(client) }
 
 func (h hooks) OnBrokerConnect(broker kgo.BrokerMetadata, _ time.Duration, _ net.Conn, err error) {
 	h.source.health.connected(broker, err)
+}
+
+func (h hooks) OnBrokerRead(broker kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, err error) {
+	if k := kmsg.Key(key); err == nil && (k == kmsg.JoinGroup || k == kmsg.Heartbeat || k == kmsg.ConsumerGroupHeartbeat) {
+		h.source.health.coordinator.Store(new(broker.NodeID))
+	}
 }
 
 func (s *Source) setClient(client *kgo.Client) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/adapter"
 	"github.com/idem-go/idem/internal/latch"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
@@ -41,7 +42,7 @@ type entry struct {
 // Reject succeed, and Settled shows which was called. Its id is as under [Run] with these options;
 // if one is invalid, Identity returns the error.
 func NewDelivery(record *kgo.Record, opts ...Option) *Delivery {
-	s, err := New(defaultID, opts...)
+	s, err := newSource(nil, opts)
 	if err != nil {
 		s, _ = New(func(*kgo.Record) (string, error) { return "", err })
 	}
@@ -74,10 +75,11 @@ func (d *Delivery) String() string {
 }
 
 // Record returns a copy of the record, which may be changed and produced to another topic. Only
-// the bytes of its key, value and headers are shared.
+// the bytes of its key, value and headers are shared. It lacks the header idem-first-id, which no
+// other record may inherit.
 func (d *Delivery) Record() *kgo.Record {
 	r := *d.record
-	r.Headers = slices.Clone(r.Headers)
+	r.Headers = slices.DeleteFunc(slices.Clone(r.Headers), func(h kgo.RecordHeader) bool { return h.Key == adapter.FirstIDHeader })
 	return &r
 }
 
@@ -90,25 +92,12 @@ func (d *Delivery) ConsumerGroup() string { return d.source.group }
 // System returns "kafka", for metrics and traces.
 func (d *Delivery) System() string { return "kafka" }
 
-// Header returns the value of a header, or "" if the record doesn't have it.
-func (d *Delivery) Header(name string) string { return header(d.record, name) }
-
-func header(r *kgo.Record, key string) string {
-	for _, h := range slices.Backward(r.Headers) {
-		if h.Key == key {
-			return string(h.Value)
-		}
+// Header returns the value of a header, or "" if [Delivery.Record] doesn't have it.
+func (d *Delivery) Header(name string) string {
+	if name == adapter.FirstIDHeader {
+		return ""
 	}
-	return ""
-}
-
-// Identity returns the id, with the topic as its destination.
-func (d *Delivery) Identity() (idem.Identity, error) {
-	id, err := d.source.id(d.Record())
-	if err != nil {
-		return idem.Identity{}, fmt.Errorf("idemkafka: id of %v: %w", d, err)
-	}
-	return idem.IDAt(id, d.part.topic), nil
+	return header(d.record, name)
 }
 
 // Group returns the partition, whose records are handled one at a time unless the receiver has

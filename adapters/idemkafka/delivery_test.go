@@ -41,7 +41,7 @@ func TestTheIDIsTheLastHeaderWithItsKey(t *testing.T) {
 		assert.Equal(t, idem.IDAt(want, topic), id)
 	}
 	d := delivered(t, &kgo.Record{Offset: 17})
-	d.source.id = func(*kgo.Record) (string, error) { return "", errHandler }
+	WithID(func(*kgo.Record) (string, error) { return "", errHandler })(d.source)
 	_, err := d.Identity()
 	require.ErrorIs(t, err, errHandler)
 	require.ErrorContains(t, err, "orders/3@17")

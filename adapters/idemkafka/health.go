@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -41,6 +42,8 @@ func (a attempt) recentError() error {
 type health struct {
 	linkSharesLogger bool // so the source needn't repeat the link's warning
 	warnings         backoff.Throttle
+	loggedIn         atomic.Bool           // a broker has accepted the credentials
+	coordinator      atomic.Pointer[int32] // the broker that has responded for the group; nil if none is known
 
 	mu          sync.Mutex // protects what follows
 	link        *idem.Link
@@ -132,6 +135,8 @@ func (h *health) connected(broker kgo.BrokerMetadata, err error) {
 	}
 	if err != nil {
 		err = fmt.Errorf("connecting to %s:%d: %w", broker.Host, broker.Port, err)
+	} else {
+		h.loggedIn.Store(true)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -164,14 +169,23 @@ var fatalErrors = []error{
 }
 
 // isFatal reports whether only a person or a new client can mend err.
-func isFatal(err error) bool {
-	if err == nil {
+// A login that has worked may work again: brokers also refuse one when they are overloaded.
+func (h *health) isFatal(err error) bool {
+	if err == nil || errors.Is(err, kerr.SaslAuthenticationFailed) && h.loggedIn.Load() {
 		return false
 	}
 	// After either of these the client never fetches the partition again. The second, which
 	// belongs to Offset.AtCommitted, isn't exported.
 	_, tooLarge := errors.AsType[*kgo.ErrDecompressTooLarge](err)
 	return tooLarge || strings.Contains(err.Error(), "no prior committed offset") || isAnyOf(err, fatalErrors)
+}
+
+// needs names the permission in an error that is about a missing one.
+func needs(permission string, err error) error {
+	if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed) {
+		return fmt.Errorf("the client needs the permission %s: %w", permission, err)
+	}
+	return err
 }
 
 func isAnyOf(err error, targets []error) bool {
@@ -184,10 +198,10 @@ func (s *Source) report(topic string, partition int32, cause error) {
 	if topic != "" {
 		what = fmt.Sprintf("%s/%d", topic, partition)
 	}
-	err := fmt.Errorf("idemkafka: consuming %s: %w", what, cause)
+	err := fmt.Errorf("idemkafka: consuming %s: %w", what, needs("Read", cause))
 	_, dataLoss := errors.AsType[*kgo.ErrDataLoss](cause)
 	switch {
-	case isFatal(cause):
+	case s.health.isFatal(cause):
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.fail(err)

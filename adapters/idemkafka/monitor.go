@@ -79,7 +79,7 @@ func (m *monitor) probeFailed(err error, recordsArrive bool) time.Duration {
 		return probeInterval
 	}
 	s.reportDown(err)
-	if !isFatal(err) {
+	if !s.health.isFatal(err) {
 		m.fatal = 0
 		return probeInterval
 	}
@@ -131,7 +131,7 @@ func (s *Source) requestMetadata(ctx context.Context, topics []string) (*kmsg.Me
 	defer cancel()
 	// The client's handshake with a broker that hangs doesn't end with ctx.
 	resp, err := adapter.Open(ctx, func() (*kmsg.MetadataResponse, error) {
-		return metadataRequest(topics).RequestWith(ctx, s.client)
+		return s.askConnectedBroker(ctx, topics)
 	}, func(*kmsg.MetadataResponse) {})
 	if err == nil {
 		return resp, nil
@@ -143,6 +143,18 @@ func (s *Source) requestMetadata(ctx context.Context, topics []string) (*kmsg.Me
 		return nil, fmt.Errorf("no broker has responded within %v; check the addresses, TLS and SASL: %w", probeTimeout, err)
 	}
 	return nil, fmt.Errorf("requesting metadata: %w", err)
+}
+
+// askConnectedBroker prefers the group's coordinator, to which heartbeats keep a connection open.
+// The client would dial all brokers in turn.
+func (s *Source) askConnectedBroker(ctx context.Context, topics []string) (*kmsg.MetadataResponse, error) {
+	if node := s.health.coordinator.Swap(nil); node != nil { // one that hangs isn't asked again
+		if resp, err := metadataRequest(topics).RequestWith(ctx, s.client.Broker(int(*node))); err == nil {
+			s.health.coordinator.CompareAndSwap(nil, node)
+			return resp, nil
+		}
+	}
+	return metadataRequest(topics).RequestWith(ctx, s.client)
 }
 
 func metadataRequest(topics []string) *kmsg.MetadataRequest {

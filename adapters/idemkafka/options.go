@@ -5,52 +5,15 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kgo"
-
 	"github.com/idem-go/idem"
-	"github.com/idem-go/idem/idemoutbox"
 )
-
-// ID returns the id of the message that a record carries: the same one for each duplicate, and
-// another one for each other message. So it isn't the record's key, which names a thing with many
-// messages. Duplicates of a record with an empty id can't be found.
-type ID func(*kgo.Record) (string, error)
-
-// HeaderID returns an ID that is the value of a header, the last one with this key.
-func HeaderID(key string) ID {
-	return func(r *kgo.Record) (string, error) { return header(r, key), nil }
-}
-
-// defaultID has the timestamp because a topic that is recreated or truncated reuses offsets.
-// Stores keep these ids, so the format must not change.
-func defaultID(r *kgo.Record) (string, error) {
-	if id := header(r, idemoutbox.IDHeader); id != "" {
-		return id, nil
-	}
-	return fmt.Sprintf("%d@%d/%d", r.Partition, r.Offset, r.Timestamp.UnixMilli()), nil
-}
 
 // Option sets a property of a [Source], for [Run] and [New].
 type Option func(*Source)
 
-// WithID sets how records are identified. The default of [Run] is the header "idem-id". A record
-// without it is identified by partition, offset and timestamp, which finds a redelivery, but not a
-// message that was produced twice.
-func WithID(id ID) Option {
-	return func(s *Source) {
-		if id == nil {
-			s.err = invalid("WithID(nil): the id function must not be nil")
-		}
-		s.id = id
-	}
-}
-
-// WithOutboxID identifies records only by the header "idem-id", which [Publisher] writes.
-func WithOutboxID() Option { return WithID(HeaderID(idemoutbox.IDHeader)) }
-
 // WithDeadLetterTopic sets the topic for rejected records, which the client must not consume.
-// They keep key, value and headers, and get the headers idem-origin, as in "orders/0@17", and
-// idem-error, as far as those fit. Without it no record can be rejected.
+// They keep key, value and headers, and get the headers idem-origin, as in "orders/0@17", idem-error,
+// idem-timestamp and idem-first-id, as far as those fit. Without it no record can be rejected.
 func WithDeadLetterTopic(topic string) Option {
 	return func(s *Source) {
 		if topic == "" {

@@ -2,6 +2,7 @@ package idemkafka
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/idem-go/idem/internal/adapter"
+	"github.com/idem-go/idem/internal/logging"
 )
 
 // producer writes records with the program's client, and with a solo client where that can't.
@@ -21,7 +23,7 @@ type producer struct {
 	client *kgo.Client
 
 	soloLock chan struct{} // a lock whose wait can be canceled; protects solo
-	solo     *kgo.Client   // made on demand, and closed with client
+	solo     *soloClient   // made on demand, and closed with client
 }
 
 func newProducer(client *kgo.Client) *producer {
@@ -45,6 +47,14 @@ func (p *producer) clientConfirms() bool {
 		optValue[string](p.client, kgo.TransactionalID) == "" &&
 		!optValue[bool](p.client, kgo.DefaultProduceTopicAlways) &&
 		!optValue[bool](p.client, kgo.ManualFlushing)
+}
+
+// checkAcks warns if a record counts as confirmed before it is replicated.
+func (p *producer) checkAcks(logger *slog.Logger) {
+	if p.clientConfirms() && optValue[kgo.Acks](p.client, kgo.RequiredAcks) == kgo.LeaderAck() {
+		logging.Log(context.Background(), logger, slog.LevelWarn, "idemkafka: the client waits only for the leader's ack",
+			"hint", "a failover can lose confirmed messages and dead letters; use kgo.AllISRAcks")
+	}
 }
 
 // produce returns a result for each record. A refusal among them is about that very record.
@@ -72,18 +82,33 @@ func (p *producer) produceSolo(ctx context.Context, r *kgo.Record) error {
 		return kgo.ErrClientClosed
 	}
 	if p.solo == nil {
-		solo, err := newSoloClient(p.client)
+		solo, err := newSoloClient(p.client, produceHooks(p.client))
 		if err != nil {
 			return err
 		}
 		context.AfterFunc(p.client.Context(), solo.Close)
 		p.solo = solo
 	}
-	// A record that an earlier call has stopped waiting for must not share this one's batch.
-	if err := p.solo.Flush(ctx); err != nil {
+	return p.solo.write(ctx, r)
+}
+
+// write produces one record, and fails at once if its topic is missing.
+func (p *producer) write(ctx context.Context, r *kgo.Record) error {
+	if err := p.missingTopics(ctx, []string{r.Topic})[r.Topic]; err != nil {
 		return err
 	}
-	return send(ctx, p.solo, r)[0]
+	return p.produce(ctx, r)[0]
+}
+
+// writeFullest writes the first form of a record that isn't too large, and returns it. The broker's
+// limit applies after compression, so the room can't be calculated.
+func writeFullest(ctx context.Context, write func(context.Context, *kgo.Record) error, forms []*kgo.Record) (form *kgo.Record, err error) {
+	for _, form = range forms {
+		if err = write(ctx, form); !isTooLarge(err) {
+			break
+		}
+	}
+	return form, err
 }
 
 // send produces copies of the records. Unlike ProduceSync it returns when ctx ends, also if a
@@ -107,7 +132,7 @@ func send(ctx context.Context, client *kgo.Client, records ...*kgo.Record) []err
 	for range records {
 		select {
 		case r := <-done:
-			results[r.index], known[r.index] = r.err, true
+			results[r.index], known[r.index] = needs("Write", r.err), true
 		case <-ctx.Done():
 		}
 	}

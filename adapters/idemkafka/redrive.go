@@ -5,159 +5,171 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
+	"log/slog"
 	"strconv"
 	"strings"
-	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/internal/adapter"
+	"github.com/idem-go/idem/internal/logging"
 )
 
-const (
-	// redriveBatch is how many dead letters are deleted at once, and so how many a crash can
-	// leave in both topics.
-	redriveBatch = 100
-	// redriveTimeout bounds each step, which the client would retry forever.
-	redriveTimeout = 30 * time.Second
-)
+// redriveBatch is how many dead letters are deleted at once, and so how many a crash can leave in
+// both topics.
+const redriveBatch = 100
 
-// Redrive moves the dead letters that the topic from has now to the topic to, or, if to is empty,
-// each to the topic in its header idem-origin. It returns how many it has moved. They keep key,
-// value and their producer's headers, and go back to their old partition.
-//
-// It deletes each dead letter after the broker has confirmed the new record, so it needs the
-// permission to delete from a topic that isn't compacted. It stops at the first one that it can't
-// move. If it is interrupted, or runs twice at once, some may be moved twice.
-//
-// It connects as client does, and leaves that client's consuming alone.
-func Redrive(ctx context.Context, client *kgo.Client, from, to string) (moved int, err error) {
-	switch {
-	case client == nil:
-		return 0, invalid("Redrive: the client must not be nil")
-	case from == "" || from == to:
-		return 0, invalid("Redrive from %q to %q: from must be a topic, and differ from to", from, to)
-	}
-	solo, err := newSoloClient(client, append(fetchOpts(),
-		kgo.KeepControlRecords(), // the last offset may be a marker's
-		kgo.RecordPartitioner(kgo.BasicConsistentPartitioner(partitionOrKey)))...)
-	if err != nil {
-		return 0, fmt.Errorf("idemkafka: Redrive from %q: %w", from, err)
-	}
-	defer solo.Close()
-	r := &redrive{client: solo, admin: kadm.NewClient(solo), from: from, to: to}
-	if err := r.run(ctx); err != nil {
-		return r.moved, fmt.Errorf("idemkafka: Redrive from %q: %w", from, err)
-	}
-	return r.moved, nil
-}
-
+// redrive is one call of [DeadLetters.Redrive] or [DeadLetters.Copy].
 type redrive struct {
-	client   *kgo.Client
-	admin    *kadm.Client
-	from, to string
-	moved    int
+	to       string
+	filter   idemdlq.Filter
+	progress func(idemdlq.Letter) // may be nil
+	written  int
 }
 
-func (r *redrive) run(ctx context.Context) error {
-	starts, err := r.admin.ListStartOffsets(ctx, r.from)
-	if err := errors.Join(err, starts.Error()); err != nil {
-		return err
-	}
-	ends, err := r.admin.ListCommittedOffsets(ctx, r.from)
-	if err := errors.Join(err, ends.Error()); err != nil {
-		return err
-	}
-	for _, number := range slices.Sorted(maps.Keys(starts[r.from])) {
-		letters := span{starts[r.from][number].Offset, ends[r.from][number].Offset}
-		if err := r.movePartition(ctx, number, letters); err != nil {
-			return fmt.Errorf("partition %d: %w", number, err)
-		}
-	}
-	return nil
-}
-
-func (r *redrive) movePartition(ctx context.Context, number int32, letters span) error {
-	if letters.from >= letters.to {
-		return nil
-	}
-	// This deletes nothing. If deleting is refused, each call would duplicate the first batch.
-	if err := r.deleteBefore(ctx, number, letters.from); err != nil {
-		return err
-	}
-	r.client.AddConsumePartitions(map[string]map[int32]kgo.Offset{r.from: {number: kgo.NewOffset().At(letters.from)}})
-	defer r.client.RemoveConsumePartitions(map[string][]int32{r.from: {number}})
-	for letters.from < letters.to {
-		next, err := r.moveBatch(ctx, letters)
-		if next > letters.from {
-			err = errors.Join(err, r.deleteBefore(context.WithoutCancel(ctx), number, next))
+func (r *redrive) copyAll(ctx context.Context, s *snapshot) error {
+	for letter, err := range selected(s.records(ctx, s.extents...), r.filter) {
+		if err == nil {
+			err = r.write(ctx, s.client, letter)
 		}
 		if err != nil {
 			return err
 		}
-		letters.from = next
 	}
 	return nil
 }
 
-// moveBatch returns the offset of the first dead letter that it hasn't moved. It moves one at a
-// time: Kafka deletes only from the start of a log, so none may pass one that fails.
-func (r *redrive) moveBatch(ctx context.Context, letters span) (next int64, err error) {
-	pollCtx, cancel := context.WithTimeout(ctx, redriveTimeout)
-	defer cancel()
-	next = letters.from
-	fetches := r.client.PollRecords(pollCtx, redriveBatch)
-	if err := fetches.Err(); err != nil {
-		return next, fmt.Errorf("reading offset %d: %w", next, err)
+func (r *redrive) moveAll(ctx context.Context, s *snapshot) error {
+	extents, err := r.plan(ctx, s)
+	if err != nil || len(extents) == 0 {
+		return err
 	}
-	for letter := range fetches.RecordsAll() {
-		if letter.Offset >= letters.to {
-			return letters.to, nil
-		}
-		if !letter.Attrs.IsControl() {
-			if err := r.move(ctx, letter); err != nil {
-				return next, fmt.Errorf("offset %d: %w", letter.Offset, err)
+	// This deletes nothing. If deleting is refused, each call would duplicate the first batch.
+	err = s.deleteBefore(ctx, extents[0].partition, extents[0].from)
+	if isAnyOf(err, []error{kerr.PolicyViolation, kerr.TopicAuthorizationFailed}) {
+		return fmt.Errorf("%w: %w", idemdlq.ErrRefused, err)
+	}
+	for i := 0; i < len(extents) && err == nil; i++ {
+		err = r.move(ctx, s, extents[i])
+	}
+	return err
+}
+
+// plan returns the extents that hold the selected dead letters and no others. Each begins at the
+// start of its partition.
+func (r *redrive) plan(ctx context.Context, s *snapshot) ([]extent, error) {
+	if !r.filter.Selective() && r.filter.Limit == 0 {
+		return s.extents, nil
+	}
+	var extents []extent
+	count := 0
+	for _, e := range s.extents {
+		end, skipped := e.from, ""
+		for letter, err := range s.records(ctx, e) {
+			switch {
+			case err != nil:
+				return nil, err
+			case !matches(letter, r.filter):
+				skipped = letterID(letter)
+			case skipped != "":
+				return nil, fmt.Errorf("%w: the dead letter %s is behind %s, which isn't selected, and Kafka deletes only "+
+					"from the start of a partition; use DeadLetters.Copy", idemdlq.ErrRefused, letterID(letter), skipped)
+			default:
+				end = letter.Offset + 1
+				count++
+			}
+			if r.filter.LimitReached(count) {
+				return append(extents, extent{e.partition, span{e.from, end}}), nil
 			}
 		}
-		next = letter.Offset + 1
+		if end > e.from {
+			extents = append(extents, extent{e.partition, span{e.from, end}})
+		}
 	}
-	return next, nil
+	return extents, nil
 }
 
-func (r *redrive) move(ctx context.Context, letter *kgo.Record) error {
+// move writes one dead letter at a time, since none may pass one that fails.
+func (r *redrive) move(ctx context.Context, s *snapshot, e extent) error {
+	deleted, next := e.from, e.from
+	deleteWritten := func() error {
+		if next == deleted {
+			return nil
+		}
+		deleted = next
+		return s.deleteBefore(context.WithoutCancel(ctx), e.partition, next)
+	}
+	for letter, err := range s.records(ctx, e) {
+		if err == nil {
+			err = r.write(ctx, s.client, letter)
+		}
+		if err != nil {
+			return errors.Join(err, deleteWritten())
+		}
+		next = letter.Offset + 1
+		if r.written%redriveBatch == 0 {
+			if err := deleteWritten(); err != nil {
+				return err
+			}
+		}
+	}
+	next = e.to
+	return deleteWritten()
+}
+
+// write produces the message of a dead letter again.
+func (r *redrive) write(ctx context.Context, client *soloClient, letter *kgo.Record) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	text := header(letter, adapter.OriginHeader)
 	origin := parseOrigin(text)
-	record := forward(letter, cmp.Or(r.to, origin.topic))
-	switch record.Topic {
-	case "", r.from:
-		return fmt.Errorf("its %s is %q: name the topic to move it to", adapter.OriginHeader, text)
-	case origin.topic:
-		record.Partition = origin.number // its producer may hash keys in another way
-	default:
-		record.Partition = -1
+	to := cmp.Or(r.to, origin.topic)
+	if to == "" || to == letter.Topic {
+		return fmt.Errorf("dead letter %s: its %s is %q: name the topic to move it to", letterID(letter), adapter.OriginHeader, text)
 	}
-	ctx, cancel := context.WithTimeout(ctx, redriveTimeout)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	if err := send(ctx, r.client, record)[0]; err != nil {
-		return fmt.Errorf("writing to %q: %w", record.Topic, err)
+	written, err := writeFullest(ctx, client.write, redriven(letter, origin, to))
+	if err != nil {
+		return fmt.Errorf("dead letter %s: writing to %q: %w", letterID(letter), to, err)
 	}
-	r.moved++
+	if header(written, adapter.FirstIDHeader) == "" {
+		logging.Log(ctx, nil, slog.LevelWarn, "idemkafka: a redriven record had no room for its first id",
+			"topic", to, "origin", text, "hint", "groups that identify it by its offset handle it again")
+	}
+	r.written++
+	if r.progress != nil {
+		r.progress(newLetter(letter))
+	}
 	return nil
 }
 
-func (r *redrive) deleteBefore(ctx context.Context, number int32, offset int64) error {
-	ctx, cancel := context.WithTimeout(ctx, redriveTimeout)
-	defer cancel()
-	var before kadm.Offsets
-	before.AddOffset(r.from, number, offset, -1)
-	responses, err := r.admin.DeleteRecords(ctx, before)
-	if err := errors.Join(err, responses.Error()); err != nil {
-		return fmt.Errorf("deleting the records before offset %d: %w", offset, err)
+// redriven returns the forms of a dead letter's message for the topic to, the fullest first.
+func redriven(letter *kgo.Record, origin place, to string) []*kgo.Record {
+	id := newHeader(adapter.FirstIDHeader, redrivenID(letter, origin.topic, to))
+	timestamp := newHeader(timestampHeader, cmp.Or(header(letter, timestampHeader), unixMilli(letter)))
+	forms := []*kgo.Record{forward(letter, to, id, timestamp), forward(letter, to, id), forward(letter, to)}
+	for _, r := range forms {
+		r.Partition = origin.number // its producer may hash keys in another way
+		if to != origin.topic {
+			r.Partition = -1
+			carryOutboxID(r, cmp.Or(origin.topic, letter.Topic))
+		}
 	}
-	return nil
+	return forms
+}
+
+// redrivenID returns the value of idem-first-id for the topic to. A dead letter without one lends
+// its own position, so that it runs once even if it is moved twice.
+func redrivenID(letter *kgo.Record, origin, to string) string {
+	if value := header(letter, adapter.FirstIDHeader); value != "" && to == origin {
+		return value // for the consumer to check, whose client may decode the record first
+	}
+	first := cmp.Or(firstPosition(letter, origin), letter.Topic+"/"+position(letter))
+	return adapter.EncodeFirstID(first, to, letter.Value)
 }
 
 // parseOrigin returns the partition of a text such as "orders/0@17", or else the zero place.

@@ -31,7 +31,7 @@ func Run(ctx context.Context, clientOpts []kgo.Opt, r *Receiver, workers int, op
 	if workers < 1 {
 		return fmt.Errorf("%w: idemkafka: Run with %d workers, must be at least 1", idem.ErrInvalidReceiver, workers)
 	}
-	s, err := New(defaultID, opts...)
+	s, err := newSource(nil, opts)
 	if err != nil {
 		return err
 	}

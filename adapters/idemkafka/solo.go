@@ -1,24 +1,28 @@
 package idemkafka
 
 import (
-	"bytes"
-	"compress/gzip"
 	"context"
 	"net"
-	"slices"
+	"reflect"
 	"time"
 
-	"github.com/klauspost/compress/zstd"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kversion"
 	"github.com/twmb/franz-go/pkg/sasl"
 )
 
-// newSoloClient returns a client for one record at a time, which leaves it to the broker to refuse
-// a record for its size. It connects and partitions like the given one, but has neither its group
-// nor its hooks.
-func newSoloClient(like *kgo.Client, more ...kgo.Opt) (*kgo.Client, error) {
+// soloClient writes one record at a time, and leaves it to the broker to refuse a record for its
+// size. It is not safe for concurrent use.
+type soloClient struct {
+	*kgo.Client
+	compressor *compressor
+}
+
+// newSoloClient returns a client that connects, partitions and compresses like the given one, but
+// has neither its group nor its hooks.
+func newSoloClient(like *kgo.Client, more ...kgo.Opt) (*soloClient, error) {
 	maxRequest := optValue[int32](like, kgo.BrokerMaxWriteBytes)
+	compressor := &compressor{usual: optValue[kgo.Compressor](like, kgo.WithCompressor)}
 	opts := []kgo.Opt{
 		kgo.SeedBrokers(optValue[[]string](like, kgo.SeedBrokers)...),
 		kgo.Dialer(optValue[func(context.Context, string, string) (net.Conn, error)](like, kgo.Dialer)), // includes TLS
@@ -32,7 +36,7 @@ func newSoloClient(like *kgo.Client, more ...kgo.Opt) (*kgo.Client, error) {
 		kgo.BrokerMaxWriteBytes(maxRequest),
 		kgo.ProducerBatchMaxBytes(maxRequest),
 		kgo.ProducerLinger(0),
-		kgo.WithCompressor(smallestCompressor{}),
+		kgo.WithCompressor(compressor),
 	}
 	if optValue[bool](like, kgo.DisableIdempotentWrite) {
 		opts = append(opts, kgo.DisableIdempotentWrite())
@@ -40,43 +44,41 @@ func newSoloClient(like *kgo.Client, more ...kgo.Opt) (*kgo.Client, error) {
 	if optValue[bool](like, kgo.AllowAutoTopicCreation) {
 		opts = append(opts, kgo.AllowAutoTopicCreation())
 	}
-	return kgo.NewClient(append(opts, more...)...)
-}
-
-// smallestCompressor takes the best of gzip and zstd, so that a record which fitted its topic only
-// in compressed form fits again, whichever codec its producer had.
-type smallestCompressor struct{}
-
-// minCompressed is the size below which setting up the encoders isn't worth it.
-const minCompressed = 4 << 10
-
-func (smallestCompressor) Compress(dst *bytes.Buffer, src []byte, flags ...kgo.CompressFlag) ([]byte, kgo.CompressionCodecType) {
-	best, codec := src, kgo.CodecNone
-	if len(src) < minCompressed {
-		return best, codec
-	}
-	if !slices.Contains(flags, kgo.CompressDisableZstd) {
-		out := compressZstd(src)
-		if len(out) >= len(src) { // encrypted or compressed already
-			return best, codec
-		}
-		best, codec = out, kgo.CodecZstd
-	}
-	if w, err := gzip.NewWriterLevel(dst, gzip.BestCompression); err == nil {
-		if _, err := w.Write(src); err == nil && w.Close() == nil && dst.Len() < len(best) {
-			best, codec = dst.Bytes(), kgo.CodecGzip
-		}
-	}
-	return best, codec
-}
-
-// compressZstd returns src if it fails. The client's own zstd has a smaller window than other
-// producers use.
-func compressZstd(src []byte) []byte {
-	w, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedBetterCompression), zstd.WithEncoderConcurrency(1),
-		zstd.WithLowerEncoderMem(true), zstd.WithAllLitEntropyCompression(true))
+	client, err := kgo.NewClient(append(opts, more...)...)
 	if err != nil {
-		return src
+		return nil, err
 	}
-	return w.EncodeAll(src, nil)
+	return &soloClient{client, compressor}, nil
+}
+
+// write compresses harder only while the broker refuses the record's size, since the topic's other
+// readers may not know another codec.
+func (c *soloClient) write(ctx context.Context, r *kgo.Record) error {
+	// A record that an earlier call has stopped waiting for must not share this one's batch.
+	if err := c.Flush(ctx); err != nil {
+		return err
+	}
+	for codec := usualCodec; ; codec++ {
+		c.compressor.codec.Store(codec)
+		if err := send(ctx, c.Client, r)[0]; !isTooLarge(err) || codec == zstdCodec {
+			return err
+		}
+	}
+}
+
+// produceHooks returns the hooks with which a client intercepts the records that it produces, such
+// as one that encrypts them. They hide their other methods, which expect a single client.
+func produceHooks(client *kgo.Client) kgo.Opt {
+	var hooks []kgo.Hook
+	for _, hook := range reflect.ValueOf(client.OptValue(kgo.WithHooks)).Seq2() { // a slice of an unexported type
+		if h, ok := hook.Interface().(kgo.HookProduceRecordBuffered); ok {
+			hooks = append(hooks, struct{ kgo.HookProduceRecordBuffered }{h})
+		}
+		if h, ok := hook.Interface().(kgo.HookProduceRecordUnbuffered); ok {
+			hooks = append(hooks, struct {
+				kgo.HookProduceRecordUnbuffered
+			}{h})
+		}
+	}
+	return kgo.WithHooks(hooks...)
 }

@@ -21,15 +21,16 @@ type Receiver = idem.Receiver[*Delivery]
 // Source makes deliveries of the records that one client consumes. Its methods may be called
 // from any goroutine.
 type Source struct {
-	id           ID
-	deadLetters  string        // a topic; empty if there is none
-	logger       *slog.Logger  // nil for the default
-	maxAhead     int           // bytes of records that wait to be handed out
-	closeTimeout time.Duration // for Run to commit and leave the group
+	id           func(*Delivery) (string, error) // nil for the default
+	deadLetters  string                          // a topic; empty if there is none
+	logger       *slog.Logger                    // nil for the default
+	maxAhead     int                             // bytes of records that wait to be handed out
+	closeTimeout time.Duration                   // for Run to commit and leave the group
 
-	sending        sync.Mutex // held during a commit
-	commitWarnings backoff.Throttle
-	health         health
+	sending          sync.Mutex // held during a commit
+	commitWarnings   backoff.Throttle
+	health           health
+	inheritingTopics sync.Map // the names of those whose inherited idem-id has been logged
 
 	// These are set once, under mu, when the client is made.
 	client   *kgo.Client
@@ -59,6 +60,10 @@ func New(id ID, opts ...Option) (*Source, error) {
 	if id == nil {
 		return nil, invalid("New(nil): the id function must not be nil")
 	}
+	return newSource(id.of, opts)
+}
+
+func newSource(id func(*Delivery) (string, error), opts []Option) (*Source, error) {
 	s := &Source{
 		id: id, revokeWait: 10 * time.Second, maxAhead: 64 << 20, maxUnsettled: idem.MaxUnsettled, maxMetadata: 4096,
 		partitions: make(map[place]*partition), commits: make(groupCommits), closeTimeout: 15 * time.Second,

@@ -47,9 +47,10 @@ func TestWhatFittedItsTopicFitsTheDeadLettersAndBack(t *testing.T) {
 		headers int
 		warned  bool
 	}{
-		"at the client's limit":  {1 << 20, noise(999_900), 3, false},
-		"only if compressed":     {1 << 20, bytes.Repeat([]byte("order"), 2<<20/5), 3, false},
-		"room for a short error": {2000, noise(2000 - overhead - 150), 3, true},
+		"at the client's limit":  {1 << 20, noise(999_900), 5, false},
+		"only if compressed":     {1 << 20, bytes.Repeat([]byte("order"), 2<<20/5), 5, false},
+		"room for a short error": {2000, noise(2000 - overhead - 200), 5, true},
+		"room for the id":        {2000, noise(2000 - overhead - 90), 3, true},
 		"room for the origin":    {2000, noise(2000 - overhead - 30), 2, true},
 		"no room":                {2000, noise(2000 - overhead), 1, true},
 	} {
