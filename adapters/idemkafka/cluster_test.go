@@ -77,7 +77,33 @@ func (c *cluster) produce(partition int32, key string, ids ...string) {
 		}
 		records = append(records, r)
 	}
+	c.write(records...)
+}
+
+func (c *cluster) write(records ...*kgo.Record) {
+	c.t.Helper()
 	require.NoError(c.t, c.producer.ProduceSync(c.t.Context(), records...).FirstErr())
+}
+
+// records returns what a topic holds.
+func (c *cluster) records(name string) (records []*kgo.Record) {
+	c.t.Helper()
+	s, err := takeSnapshot(c.t.Context(), c.producer, name)
+	require.NoError(c.t, err)
+	defer s.client.Close()
+	for r, err := range s.records(c.t.Context(), s.extents...) {
+		require.NoError(c.t, err)
+		records = append(records, r)
+	}
+	return records
+}
+
+func (c *cluster) values(name string) (values []string) {
+	c.t.Helper()
+	for _, r := range c.records(name) {
+		values = append(values, string(r.Value))
+	}
+	return values
 }
 
 // committed returns the group's commit for a partition; the offset is -1 if there is none.

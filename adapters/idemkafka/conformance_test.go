@@ -2,11 +2,16 @@ package idemkafka
 
 import (
 	"context"
+	"net"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
 )
@@ -66,26 +71,100 @@ func TestConsumer(t *testing.T) {
 func TestPublisher(t *testing.T) {
 	t.Parallel()
 	idemtest.TestPublisher(t, func(t *testing.T) idemtest.PublisherSetup {
-		c := newCluster(t, 3, sizeLimit(10_000))
-		proxies, m := c.proxies(), c.join(WithOutboxID())
-		return idemtest.PublisherSetup{
-			Publisher: NewPublisher(c.client(proxies.dialer(), kgo.DefaultProduceTopic(dead))),
-			Topic:     topic,
-			Outage:    proxies.refuse,
-			Refused:   func(m idemoutbox.Message) idemoutbox.Message { m.Body = noise(20_000); return m },
-			Receive: func(ctx context.Context) (idemoutbox.Message, error) {
-				d, err := m.Next(ctx)
-				if err != nil {
-					return idemoutbox.Message{}, err
-				}
-				id, err := d.Identity()
-				require.NoError(t, err)
-				msg := idemoutbox.Message{ID: id.ID, Key: string(d.Msg().Key), Body: d.Msg().Value, Headers: map[string]string{}}
-				for _, h := range d.Msg().Headers {
-					msg.Headers[h.Key] = string(h.Value)
-				}
-				return msg, d.Ack(ctx)
+		return newCluster(t, 3, sizeLimit(10_000)).publisherSetup(nil)
+	})
+}
+
+type publishHook = func(context.Context, idemoutbox.Message, *kgo.Record) error
+
+func (c *cluster) publisherSetup(hook publishHook) idemtest.PublisherSetup {
+	proxies, m := c.proxies(), c.join(WithOutboxID())
+	return idemtest.PublisherSetup{
+		Publisher: NewPublisher(c.client(proxies.dialer(), kgo.DefaultProduceTopic(dead))).WithHook(hook),
+		Topic:     topic,
+		Outage:    proxies.refuse,
+		Refused:   func(m idemoutbox.Message) idemoutbox.Message { m.Body = noise(20_000); return m },
+		Receive: func(ctx context.Context) (idemoutbox.Message, error) {
+			d, err := m.Next(ctx)
+			if err != nil {
+				return idemoutbox.Message{}, err
+			}
+			id, err := d.Identity()
+			require.NoError(c.t, err)
+			msg := idemoutbox.Message{ID: id.ID, Key: string(d.Msg().Key), Body: d.Msg().Value, Headers: map[string]string{}}
+			for _, h := range d.Msg().Headers {
+				msg.Headers[h.Key] = string(h.Value)
+			}
+			return msg, d.Ack(ctx)
+		},
+	}
+}
+
+func TestPublishHook(t *testing.T) {
+	t.Parallel()
+	idemtest.TestPublishHook(t, newCluster(t, 1).publisherSetup, func(r *kgo.Record, name, value string) {
+		r.Headers = append(r.Headers, newHeader(name, value))
+	})
+}
+
+// refuseWrites makes writes to a topic fail with err.
+func (c *cluster) refuseWrites(name string, err *kerr.Error) (restore func()) {
+	return c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: name, Err: err, Count: -1}).Remove
+}
+
+func TestFullDestination(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	idemtest.TestFullDestination(t, c.publisherSetup(nil), c.refuseWrites(topic, kerr.KafkaStorageError))
+}
+
+func TestPoison(t *testing.T) {
+	t.Parallel()
+	idemtest.TestPoison(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
+		c := newCluster(t, 1)
+		return idemtest.Consumer[*Delivery]{
+			Publish: func(_ testing.TB, ids ...string) { c.produce(0, "", ids...) },
+			Run: func(ctx context.Context, r *Receiver, workers int) error {
+				return Run(ctx, c.opts(), r, workers, WithID(HeaderID("id")), WithDeadLetterTopic(dead))
 			},
+			DeadLetters: func(testing.TB) []string { return c.values(dead) },
+		}
+	})
+}
+
+func TestDeadLetters(t *testing.T) {
+	t.Parallel()
+	idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
+		c := newCluster(t, 1, kfake.NumBrokers(1), kfake.SeedTopics(1, "forbidden"))
+		c.refuseWrites("forbidden", kerr.TopicAuthorizationFailed)
+		runAs := func(group string) func(context.Context, *Receiver, int) error {
+			return func(ctx context.Context, r *Receiver, workers int) error {
+				return Run(ctx, c.opts(kgo.ConsumerGroup(group)), r, workers, WithDeadLetterTopic(dead))
+			}
+		}
+		return idemtest.DeadLetterSetup[*Delivery]{
+			Publish: func(_ testing.TB, body string, headers map[string]string) {
+				r := kgo.StringRecord(body)
+				for name, value := range headers {
+					r.Headers = append(r.Headers, newHeader(name, value))
+				}
+				c.write(r)
+			},
+			Run:        runAs(group),
+			RunOther:   runAs("shipping"),
+			Body:       func(d *Delivery) string { return string(d.Record().Value) },
+			Queue:      NewDeadLetters(c.producer, dead, ""),
+			Count:      func(testing.TB) int { return c.size(dead) },
+			Fill:       func(testing.TB) func() { return c.refuseWrites(dead, kerr.UnknownServerError) },
+			Unwritable: func(testing.TB) idemdlq.Queue { return NewDeadLetters(c.producer, dead, "forbidden") },
+			Missing:    NewDeadLetters(c.producer, "missing", topic),
+			Addr:       c.ListenAddrs()[0],
+			Via: func(_ testing.TB, proxy string) idemdlq.Queue {
+				return NewDeadLetters(c.client(kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) {
+					return (&net.Dialer{}).DialContext(ctx, network, proxy)
+				})), dead, "")
+			},
+			RefusesSelection: true,
 		}
 	})
 }

@@ -195,7 +195,6 @@ func TestAPartitionThatHasStoppedIsLogged(t *testing.T) {
 		m.next()
 	}
 	c.eventually(func() bool { m.mu.Lock(); defer m.mu.Unlock(); return first.part.isBlocked(m.share()) }, "the partition is to stop")
-	require.False(t, first.Lost()) // as before a run
 	m.reportStalls(time.Now())
 	assert.Empty(t, log.errors(), "it has only begun")
 	m.reportStalls(time.Now().Add(time.Hour))
@@ -218,9 +217,12 @@ func TestASlowBacklogIsNoStallAndAStallIsLoggedOnceAMinute(t *testing.T) {
 		start := time.Now()
 		for elapsed := time.Duration(0); elapsed < 3*time.Minute; elapsed += probeInterval {
 			for d := p.take(s.share()); d != nil; d = p.take(s.share()) {
-				d.running = tt.allFailing
+				if tt.allFailing {
+					require.True(t, d.BeginRun())
+					d.EndRun()
+				}
 			}
-			require.False(t, p.out[0].Lost())
+			require.True(t, p.out[0].BeginRun())
 			s.reportStalls(start.Add(elapsed))
 			require.NoError(t, p.out[0].Ack(t.Context()))
 		}

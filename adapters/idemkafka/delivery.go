@@ -14,6 +14,9 @@ import (
 )
 
 // Delivery is one arrival of a record.
+//
+// A type that wraps it should embed *Delivery. If the optional methods are hidden, a rebalance can't
+// tell which unsettled records are running, and waits for all of them up to [WithRebalanceWait].
 type Delivery struct {
 	source *Source
 	part   *partition
@@ -22,13 +25,25 @@ type Delivery struct {
 	waitCtx, runCtx latch.Latch
 
 	// The source's mu protects these:
-	taken       bool      // it was handed out
-	running     bool      // a run may have begun: Lost has returned false
-	tracked     bool      // a receiver has it, and will call ReceiverDone
+	taken       bool // it was handed out
+	run         runState
 	seenRunning time.Time // when reportStalls first found it running; zero before
 	group       string
 	outcome     idem.Outcome
 }
+
+var _ interface {
+	idem.Delivery
+	idem.Grouper
+	idem.HeaderGetter
+	idem.SystemNamer
+	idem.DeadLetterer
+	idem.WaitLimiter
+	idem.RunLimiter
+	idem.RunListener
+	idem.GroupListener
+	idem.DoneListener
+} = (*Delivery)(nil)
 
 // entry is a record with its position. All its deliveries of one assignment have the same.
 type entry struct {
@@ -102,7 +117,7 @@ func (d *Delivery) Header(name string) string {
 
 // Group returns the partition, whose records are handled one at a time unless the receiver has
 // another Group.
-func (d *Delivery) Group() string { return d.inGroup(d.part.name) }
+func (d *Delivery) Group() string { return d.part.name }
 
 // ByKey is for Receiver.Group: the keys of a partition are handled concurrently, the records of
 // each key one at a time, in order. A record without a key has no group.
@@ -110,15 +125,7 @@ func ByKey(d *Delivery) string {
 	if len(d.record.Key) == 0 {
 		return ""
 	}
-	return d.inGroup(d.part.name + "/" + string(d.record.Key))
-}
-
-// inGroup remembers the group for partition.takeBack.
-func (d *Delivery) inGroup(group string) string {
-	d.source.mu.Lock()
-	defer d.source.mu.Unlock()
-	d.group = group
-	return d.group
+	return d.part.name + "/" + string(d.record.Key)
 }
 
 // Settled returns what has become of the delivery.
@@ -132,39 +139,11 @@ func (d *Delivery) Settled() idem.Outcome {
 func (d *Delivery) Lost() bool {
 	d.source.mu.Lock()
 	defer d.source.mu.Unlock()
-	lost := d.outcome == idem.Unsettled && (d.part.closing || !d.isOut())
-	// A receiver asks before each run, and after one that has failed. If a wrapper hides
-	// ReceiverDone from it, that is all that a rebalance can go by.
-	if !lost {
-		d.running = true
-	} else if !d.tracked {
-		d.running = false
-		d.source.signal()
-	}
-	return lost
+	return d.isLost()
 }
 
-// WaitContext is for the receiver. The context ends when the delivery is lost, so that a record in
-// backoff doesn't delay a rebalance.
-func (d *Delivery) WaitContext() context.Context {
-	d.source.mu.Lock()
-	defer d.source.mu.Unlock()
-	d.tracked = true
-	return &d.waitCtx
-}
-
-// RunContext is for the receiver, which ends the handler's context with it: when the record is
-// unsettled and its partition goes to another member. See [WithRebalanceWait].
-func (d *Delivery) RunContext() context.Context { return &d.runCtx }
-
-// ReceiverDone is called by the receiver when it has let go of the delivery.
-func (d *Delivery) ReceiverDone() {
-	d.source.mu.Lock()
-	defer d.source.mu.Unlock()
-	d.running, d.tracked = false, false
-	if d.part.closing {
-		d.source.signal()
-	}
+func (d *Delivery) isLost() bool {
+	return d.outcome == idem.Unsettled && (d.part.closing || !d.isOut())
 }
 
 // isOut reports whether the record is still this delivery's to settle. Locked.
@@ -194,8 +173,7 @@ func (d *Delivery) settle(o idem.Outcome) error {
 	return nil
 }
 
-// Requeue has the record come again, before the later ones of its partition, or of its key with
-// [ByKey]. With another Receiver.Group, the receiver keeps the order if the record has an id.
+// Requeue has the record come again, before the later ones of its group.
 func (d *Delivery) Requeue(context.Context, error) error {
 	d.source.mu.Lock()
 	defer d.source.mu.Unlock()

@@ -6,6 +6,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -145,6 +146,68 @@ func TestAMissingDeadLetterTopicIsLoggedBeforeItIsNeeded(t *testing.T) {
 	r := &Receiver{Handle: succeed, Logger: log.warnings()}
 	c.run(c.opts(), r, WithDeadLetterTopic("odrers.dead"))
 	c.eventually(func() bool { return strings.Contains(log.String(), "topic=odrers.dead") && r.Status().Consuming }, "a warning is to be logged")
+}
+
+func TestWhatCanLoseDeadLettersIsLogged(t *testing.T) {
+	t.Parallel()
+	c, log := newCluster(t, 1), &logged{}
+	require.NoError(t, c.CreateTopic("latest", 1, map[string]string{"cleanup.policy": "compact"}))
+	c.join(WithDeadLetterTopic(dead), WithLogger(log.warnings())).checkDeadLetterTopic()
+	assert.Empty(t, log.String())
+	leaderOnly := []kgo.Opt{kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite()}
+	c.joinWith(leaderOnly, WithDeadLetterTopic("latest"), WithLogger(log.warnings())).checkDeadLetterTopic()
+	assert.Contains(t, log.String(), "is compacted")
+	assert.Contains(t, log.String(), "kgo.AllISRAcks")
+}
+
+func TestProbesDialNoFurtherBrokers(t *testing.T) {
+	t.Parallel()
+	const brokers = 24
+	c := newCluster(t, 1, kfake.NumBrokers(brokers))
+	c.produce(0, "", "a")
+	var dials atomic.Int64
+	m := c.joinWith([]kgo.Opt{kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
+		dials.Add(1)
+		return (&net.Dialer{}).DialContext(ctx, network, address)
+	})})
+	require.NoError(t, m.next().Ack(t.Context()))
+	dials.Store(0)
+	for range brokers {
+		require.NoError(t, m.probe(t.Context()))
+	}
+	assert.Less(t, dials.Load(), int64(brokers/4), "a few may be for the client's own requests")
+}
+
+func TestALoginThatHasWorkedIsRetried(t *testing.T) {
+	t.Parallel()
+	c, log, runs := newCluster(t, 1, withSASL...), &logged{}, runs{}
+	c.producer = c.client(password("secret"), kgo.DefaultProduceTopic(topic))
+	c.produce(0, "", "before")
+	proxies, r := c.proxies(), &Receiver{Handle: runs.handle}
+	m := c.joinWith([]kgo.Opt{password("secret"), proxies.dialer()}, WithLogger(log.warnings()))
+	m.consume(r)
+	c.waitForCommit(0, 1)
+
+	var recovered atomic.Bool
+	c.ControlKey(int16(kmsg.SASLAuthenticate), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		c.KeepControl()
+		resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
+		resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new("Too many connects")
+		return resp, nil, !recovered.Load()
+	})
+	proxies.each((*testproxy.Proxy).Cut)
+	c.eventually(func() bool {
+		return m.failed() || strings.Contains(fmt.Sprint(r.Status().LastError), "Too many connects") && log.String() != ""
+	}, "the refusal is to be reported")
+	probes := monitor{source: m.Source}
+	for range fatalProbes {
+		probes.probeFailed(r.Status().LastError, false)
+	}
+	require.False(t, m.failed())
+	recovered.Store(true)
+	c.produce(0, "", "after")
+	c.waitForCommit(0, 2)
+	assert.Equal(t, []string{"before", "after"}, runs.all())
 }
 
 func TestRunStopsWhileTheBrokersHang(t *testing.T) {

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-
-	"github.com/idem-go/idem"
 )
 
 // place is where a partition is found.
@@ -198,10 +196,9 @@ func (p *partition) cancelRuns() {
 	}
 }
 
-// isFinishing reports whether records are running while the partition is being taken away.
+// isFinishing reports whether records may be running while the partition is being taken away.
 func (p *partition) isFinishing() bool {
-	running := func(d *Delivery) bool { return d.running && d.outcome == idem.Unsettled }
-	return p.closing && slices.ContainsFunc(p.out, running)
+	return p.closing && slices.ContainsFunc(p.out, (*Delivery).mayBeRunning)
 }
 
 // takeBack has the record of d handed out again. The later ones of its group come again too, as
@@ -212,7 +209,7 @@ func (p *partition) takeBack(d *Delivery) {
 	p.requeue(first)
 	for i := first + 1; d.group != "" && i < len(p.out); i++ {
 		later := p.out[i]
-		follows := later.group == d.group || later.group == "" && !later.running
+		follows := later.group == d.group || later.group == "" && later.run == runUnknown
 		if later.taken && follows {
 			later.waitCtx.End()
 			p.requeue(i)

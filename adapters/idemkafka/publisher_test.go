@@ -1,6 +1,7 @@
 package idemkafka
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -31,6 +32,19 @@ func TestPublishSinglesOutWhatTheBrokerRefuses(t *testing.T) {
 	empty := c.join().next().Msg()
 	assert.NotNil(t, empty.Value, "it would be a tombstone")
 	assert.Nil(t, empty.Key, "all would go to one partition")
+}
+
+func TestAHookMayChooseTheTopic(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	publisher := NewPublisher(c.producer).WithHook(func(_ context.Context, m idemoutbox.Message, out *kgo.Record) error {
+		out.Topic = m.Key
+		return nil
+	})
+	results := publisher.Publish(t.Context(), []idemoutbox.Message{{ID: "a", Topic: "no topic", Key: topic}, {ID: "b", Topic: topic}})
+	require.NoError(t, results[0])
+	require.ErrorIs(t, results[1], kerr.InvalidTopicException)
+	assert.Equal(t, "a", identify(t, c.records(topic)[0]))
 }
 
 func TestPublishWithoutAClient(t *testing.T) {

@@ -2,6 +2,7 @@ package idemkafka
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -71,12 +72,72 @@ func TestALostSessionCancelsOnlyUnsettledRuns(t *testing.T) {
 func TestAHandlerThatAsksForLostIsStillWaitedFor(t *testing.T) {
 	d := delivered(t, &kgo.Record{Offset: 17})
 	require.NoError(t, d.WaitContext().Err())
-	require.False(t, d.Lost())
+	require.True(t, d.BeginRun())
 	d.part.close()
 	require.True(t, d.Lost())
 	assert.True(t, d.part.isFinishing())
-	d.ReceiverDone()
+	d.EndRun()
+	assert.False(t, d.BeginRun())
 	assert.False(t, d.part.isFinishing())
+}
+
+func TestGettersChangeNothing(t *testing.T) {
+	d := delivered(t, &kgo.Record{Key: []byte("a")})
+	d.EndRun()
+	_, _, _, _ = d.Lost(), d.WaitContext(), d.Group(), ByKey(d)
+	assert.Equal(t, runEnded, d.run)
+	assert.Empty(t, d.group)
+}
+
+// withoutListeners forwards the optional methods for a rebalance, except BeginRun and EndRun.
+type withoutListeners struct {
+	idem.Delivery
+	idem.WaitLimiter
+	idem.RunLimiter
+	idem.DoneListener
+}
+
+func TestARebalanceWaitsForTheHandlerOfAWrappedDelivery(t *testing.T) {
+	t.Parallel()
+	type wrapper struct {
+		wrap func(*Delivery) idem.Delivery
+		wait time.Duration // beyond patience, unless the rebalance has to use it up
+	}
+	together(t, map[string]wrapper{
+		"no optional method": {func(d *Delivery) idem.Delivery { return struct{ idem.Delivery }{d} }, 2 * time.Second},
+		"no listeners":       {func(d *Delivery) idem.Delivery { return withoutListeners{d, d, d, d} }, 2 * patience},
+	}, func(t *testing.T, tt wrapper) {
+		c, all := newCluster(t, 2), runs{}
+		c.produce(0, "", "a1", "a2")
+		c.produce(1, "", "b1", "b2")
+		released, release := context.WithCancel(t.Context())
+		defer release()
+		id := func(d idem.Delivery) string { identity, _ := d.Identity(); return identity.ID }
+		one, r := c.join(), &idem.Receiver[idem.Delivery]{
+			Group:  func(d idem.Delivery) string { return id(d)[:1] },
+			Handle: func(_ context.Context, d idem.Delivery) error { all.add(id(d)); <-released.Done(); return nil },
+		}
+		one.revokeWait = tt.wait
+		done := make(chan error)
+		t.Cleanup(func() { require.NoError(t, <-done) })
+		go func() {
+			done <- r.Consume(t.Context(), 4, func(ctx context.Context) (idem.Delivery, error) {
+				d, err := one.Next(ctx)
+				return tt.wrap(d), err
+			})
+		}()
+		c.eventually(func() bool { return r.Status().Running == 2 && r.Status().Waiting == 2 }, "both partitions are to run")
+		c.join().consume(&Receiver{Handle: all.handle})
+		c.eventually(func() bool {
+			one.mu.Lock()
+			defer one.mu.Unlock()
+			return slices.ContainsFunc(one.assigned, (*partition).isFinishing)
+		}, "the rebalance is to wait")
+		release()
+		c.waitForCommit(0, 2)
+		c.waitForCommit(1, 2)
+		assert.ElementsMatch(t, []string{"a1", "a2", "b1", "b2"}, all.all())
+	})
 }
 
 func TestTheRebalanceWaitKeepsWithinTheGroupsTimeout(t *testing.T) {

@@ -1,9 +1,12 @@
 package idemkafka
 
 import (
+	"bytes"
+	"context"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -11,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/idem-go/idem/idemdlq"
 )
 
 func (c *cluster) redrive(to string, want int) {
@@ -77,6 +82,97 @@ func TestRedriveKeepsWhatItCouldNotMove(t *testing.T) {
 	fails(dead, "small", 1, "MESSAGE_TOO_LARGE")
 	c.redrive(topic, 2)
 	assert.Equal(t, []int{0, 1, 2}, []int{c.size(dead), c.size("small"), c.size(topic)})
+}
+
+func TestRedriveChangesTheCodecOnlyIfTheBrokerRefusesTheSize(t *testing.T) {
+	t.Parallel()
+	type codecs struct {
+		client kgo.CompressionCodec
+		value  []byte
+		want   kgo.CompressionCodecType
+	}
+	together(t, map[string]codecs{
+		"none":                 {kgo.NoCompression(), make([]byte, 6000), kgo.CodecNone},
+		"lz4":                  {kgo.Lz4Compression(), make([]byte, 6000), kgo.CodecLz4},
+		"too large":            {kgo.NoCompression(), make([]byte, 60_000), kgo.CodecGzip},
+		"beyond gzip's window": {kgo.NoCompression(), bytes.Repeat(noise(40_000), 2), kgo.CodecZstd},
+	}, func(t *testing.T, tt codecs) {
+		c := newCluster(t, 1)
+		require.NoError(t, c.CreateTopic("small", 1, map[string]string{"max.message.bytes": "50000"}))
+		c.write(&kgo.Record{Topic: dead, Value: tt.value})
+		c.producer = c.client(kgo.ProducerBatchCompression(tt.client))
+		c.redrive("small", 1)
+		assert.EqualValues(t, tt.want, c.records("small")[0].Attrs.CompressionType())
+	})
+}
+
+func TestTheFirstTimestampIsKeptInAHeader(t *testing.T) {
+	r := &kgo.Record{Topic: topic, Timestamp: time.UnixMilli(1234), Headers: []kgo.RecordHeader{newHeader("idem-timestamp", "1")}}
+	assert.Equal(t, "1234", header(rejectAndRedrive(rejectAndRedrive(r, topic), topic), "idem-timestamp"))
+}
+
+func TestASelectionIsMovedOnlyFromTheStartsOfPartitions(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 2)
+	c.produce(0, "", "a", "b", "c")
+	c.produce(1, "", "d", "e", "f")
+	letters, middle := NewDeadLetters(c.producer, topic, dead), idemdlq.Filter{IDs: []string{"0@0", "1@1"}}
+	_, err := letters.Redrive(t.Context(), middle, nil)
+	require.ErrorIs(t, err, idemdlq.ErrRefused)
+	require.ErrorContains(t, err, "1@1 is behind 1@0")
+	copied, err := letters.Copy(t.Context(), middle, nil)
+	require.NoError(t, err)
+	assert.Equal(t, 2, copied)
+
+	for _, filter := range []idemdlq.Filter{{Origin: "elsewhere"}, {IDs: []string{"0@0", "1@0"}}, {Limit: 3}} {
+		_, err := letters.Redrive(t.Context(), filter, nil)
+		require.NoError(t, err)
+	}
+	assert.Equal(t, strings.Fields("a e  a d  b c e"), c.values(dead))
+	assert.Equal(t, []string{"f"}, c.values(topic))
+}
+
+func TestRedriveGoesOnWhenAnotherHasDeletedItsRecords(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.produce(0, "", "a")
+	c.produce(1, "", "b", "c")
+	c.produce(2, "", "d")
+	_, err := NewDeadLetters(c.producer, topic, dead).Redrive(t.Context(), idemdlq.Filter{}, func(l idemdlq.Letter) {
+		if l.ID == "0@0" {
+			c.produce(0, "", "late")
+			for partition, offset := range map[int32]int64{0: 2, 1: 1, 2: 1} {
+				require.NoError(t, c.DeleteRecords(topic, partition, offset))
+			}
+		}
+	})
+	require.NoError(t, err)
+	assert.Equal(t, []string{"a", "c"}, c.values(dead))
+}
+
+func TestACanceledRedriveDeletesWhatItHasMoved(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.produce(0, "", "a", "b")
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	_, err := NewDeadLetters(c.producer, topic, dead).Redrive(ctx, idemdlq.Filter{}, func(idemdlq.Letter) { cancel() })
+	require.ErrorIs(t, err, context.Canceled)
+	assert.Equal(t, []string{"a"}, c.values(dead))
+	assert.Equal(t, []string{"b"}, c.values(topic))
+}
+
+func TestRedriveNamesAMissingPermission(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.write(&kgo.Record{Topic: dead})
+	for permission, key := range map[string]kmsg.Key{"Describe": kmsg.ListOffsets, "Delete": kmsg.DeleteRecords, "Read": kmsg.Fetch, "Write": kmsg.Produce} {
+		fault := c.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: kerr.TopicAuthorizationFailed, Count: -1})
+		_, err := Redrive(t.Context(), c.producer, dead, topic)
+		require.ErrorContains(t, err, "permission "+permission)
+		fault.Remove()
+	}
+	assert.Equal(t, []int{1, 0}, []int{c.size(dead), c.size(topic)})
 }
 
 func FuzzParseOrigin(f *testing.F) {
