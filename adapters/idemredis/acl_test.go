@@ -9,17 +9,23 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// asUser returns the client of a new user, who has these ACL rules for the scene's streams.
+func (s *scene) asUser(rules ...string) *redis.Client {
+	opts, err := redis.ParseURL(serverURL())
+	require.NoError(s, err)
+	opts.Username, opts.Password = rand.Text(), rand.Text()
+	rules = append([]string{"on", ">" + opts.Password, "~" + s.stream + "*", "+select"}, rules...)
+	require.NoError(s, s.rdb.ACLSetUser(s.Context(), opts.Username, rules...).Err())
+	s.Cleanup(func() { s.rdb.ACLDelUser(context.Background(), opts.Username) })
+	restricted := redis.NewClient(opts)
+	s.Cleanup(func() { restricted.Close() })
+	return restricted
+}
+
 func TestConsumingNeedsNoXRANGE(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
-	opts, err := redis.ParseURL(serverURL())
-	require.NoError(t, err)
-	opts.Username, opts.Password = rand.Text(), rand.Text()
-	require.NoError(t, s.rdb.Do(t.Context(), "ACL", "SETUSER", opts.Username, "on", ">"+opts.Password, "~"+s.stream+"*",
-		"+select", "+eval", "+evalsha", "+xreadgroup", "+xpending", "+xclaim", "+xack", "+xadd").Err())
-	t.Cleanup(func() { s.rdb.Do(context.Background(), "ACL", "DELUSER", opts.Username) })
-	restricted := redis.NewClient(opts)
-	t.Cleanup(func() { restricted.Close() })
+	restricted := s.asUser("+eval", "+evalsha", "+xreadgroup", "+xpending", "+xclaim", "+xack", "+xadd")
 	src := (&scene{t, restricted, s.stream}).source(long)
 
 	s.publish("a")
@@ -30,7 +36,33 @@ func TestConsumingNeedsNoXRANGE(t *testing.T) {
 	deleted := s.add("order", "b")
 	require.NoError(t, s.next(src, "b").Requeue(t.Context(), nil))
 	require.NoError(t, s.rdb.XDel(t.Context(), s.stream, deleted).Err())
-	_, err = src.claim(t.Context(), 1)
+	_, err := src.claim(t.Context(), 1)
 	require.NoError(t, err)
 	require.Empty(t, s.pending())
+}
+
+func TestAMissingPermissionIsNamed(t *testing.T) {
+	s := newScene(t)
+	r := newReceiver(t, func(context.Context, *Delivery) error { return nil })
+	require.ErrorContains(t, Run(t.Context(), s.asUser("+@all", "-xpending"), s.stream, "billing", r, 1), "XPENDING")
+
+	s.publish("a")
+	src := (&scene{t, s.asUser("+@all", "-xack"), s.stream}).source(long)
+	require.ErrorContains(t, s.next(src, "a").Ack(t.Context()), "XACK")
+}
+
+func TestRedriveNeedsFourCommands(t *testing.T) {
+	s := newScene(t)
+	s.addDeadLetters("a")
+	operator := &scene{t, s.asUser("+xrange", "+xrevrange", "+xadd", "+xdel"), s.stream}
+	operator.redrive(1)
+	operator.redrive(0)
+}
+
+func TestARedriveThatCannotDeleteAddsNothing(t *testing.T) {
+	s := newScene(t)
+	s.addDeadLetters("a")
+	_, err := Redrive(t.Context(), s.asUser("+@all", "-xdel"), s.dead(), s.stream)
+	require.ErrorContains(t, err, "xdel")
+	require.Zero(t, s.length(s.stream))
 }

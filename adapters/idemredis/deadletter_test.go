@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/adapter"
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
 )
 
@@ -33,13 +35,14 @@ func (s *scene) trim() { assert.NoError(s, s.rdb.XTrimMaxLen(s.Context(), s.stre
 func TestFieldsSurviveManyRedrives(t *testing.T) {
 	s := newScene(t)
 	fields := []string{"order", "a", "item", "2", "amount", "\xff\x00", "item", "1"}
-	s.add(fields...)
+	firstID := adapter.EncodeFirstID(s.add(fields...), s.stream, []byte("6:amount2:\xff\x004:item1:15:order1:a"))
+	redriven := slices.Concat(fields, []string{"idem-first-id", firstID})
 	src := s.source(long)
-	for range 3 {
+	for _, want := range [][]string{fields, redriven, redriven} {
 		d := s.next(src, "a")
 		stored, err := d.storedEntry(t.Context())
 		require.NoError(t, err)
-		require.Equal(t, fields, stored.fields)
+		require.Equal(t, want, stored.fields)
 		require.NoError(t, d.Reject(t.Context(), errHandler))
 		s.redrive(1)
 	}

@@ -19,26 +19,39 @@ import (
 type Delivery struct {
 	source       *source
 	msg          redis.XMessage
-	count        int64 // of the entry's deliveries, this one included
+	firstID      string // of the entry, or of its first one if the message was redriven
+	count        int64  // of the entry's deliveries, this one included
 	deadline     adapter.Deadline
 	deleted      atomic.Bool // the message exists only in this process
 	deadLettered atomic.Bool // of a rejection only the ack is left
 }
 
+var _ interface {
+	idem.Delivery
+	idem.DeadLetterer
+	idem.DoneListener
+	idem.Extender
+	idem.HeaderGetter
+	idem.LastReporter
+	idem.SystemNamer
+} = (*Delivery)(nil)
+
 // NewDelivery returns a delivery to test a handler with. It needs no server: [Delivery.Settled]
 // returns what the handler did. Use strings as values, as Redis does. Of the options only those
 // for the id have an effect.
 func NewDelivery(stream, group string, msg redis.XMessage, opts ...Option) *Delivery {
-	return &Delivery{source: newSource(nil, stream, group, opts), msg: msg, count: 1}
+	msg, firstID := takeFirstID(stream, msg)
+	return &Delivery{source: newSource(nil, stream, group, opts), msg: msg, firstID: firstID, count: 1}
 }
 
 func newDelivery(s *source, msg redis.XMessage, count int64, since time.Time) *Delivery {
-	d := &Delivery{source: s, msg: msg, count: count}
+	msg, firstID := takeFirstID(s.stream, msg)
+	d := &Delivery{source: s, msg: msg, firstID: firstID, count: count}
 	d.deadline.Start(s.extender, since)
 	return d
 }
 
-// Msg returns the entry.
+// Msg returns the entry, without the field idem-first-id that a redrive adds.
 func (d *Delivery) Msg() redis.XMessage { return d.msg }
 
 // Header returns the value of a field, or "".
@@ -50,10 +63,11 @@ func (d *Delivery) System() string { return "redis" }
 // ConsumerGroup returns the name of the group, for traces.
 func (d *Delivery) ConsumerGroup() string { return d.source.group }
 
-// Identity returns what the function of [WithID] returns, with the names of the stream and the
-// group as its destination.
+// Identity returns the id of the message, with the names of the stream and the group as its
+// destination. See [WithID].
 func (d *Delivery) Identity() (idem.Identity, error) {
-	return idem.IDAt(d.source.id(d.msg), d.source.name()), nil
+	id, err := d.source.id(d)
+	return idem.IDAt(id, d.source.name()), err
 }
 
 // Ack acknowledges the entry. While Redis can't be reached it retries, until ctx ends or the entry
@@ -93,7 +107,7 @@ func (d *Delivery) Requeue(ctx context.Context, cause error) error {
 
 // redeliverHere stands in for Redis when a requeue finds that the entry is deleted.
 func (d *Delivery) redeliverHere() {
-	again := &Delivery{source: d.source, msg: d.msg, count: d.count + 1}
+	again := &Delivery{source: d.source, msg: d.msg, firstID: d.firstID, count: d.count + 1}
 	again.deleted.Store(true)
 	d.source.fetched.Push(again)
 }

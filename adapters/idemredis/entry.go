@@ -35,11 +35,24 @@ func (e entry) message() redis.XMessage {
 	return msg
 }
 
-// publisherFields returns the fields without those that describe a dead letter.
+// byName returns the fields, with the last value of one that is repeated.
+func (e entry) byName() map[string]string {
+	fields := make(map[string]string, len(e.fields)/2)
+	for field := range slices.Chunk(e.fields, 2) {
+		fields[field[0]] = field[1]
+	}
+	return fields
+}
+
+func isPublisherField(name string) bool {
+	return !adapter.IsDeadLetterHeader(name) && name != adapter.FirstIDHeader
+}
+
+// publisherFields returns the fields without those that a rejection or a redrive has added.
 func (e entry) publisherFields() []string {
 	var kept []string
 	for field := range slices.Chunk(e.fields, 2) {
-		if !adapter.IsDeadLetterHeader(field[0]) {
+		if isPublisherField(field[0]) {
 			kept = append(kept, field...)
 		}
 	}

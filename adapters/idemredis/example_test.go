@@ -10,6 +10,9 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemredis"
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/idemid"
+	"github.com/idem-go/idem/idemoutbox"
 )
 
 func consume(ctx context.Context, rdb redis.UniversalClient, stream string) error {
@@ -17,9 +20,9 @@ func consume(ctx context.Context, rdb redis.UniversalClient, stream string) erro
 	if err != nil {
 		return err
 	}
-	receiver := &idemredis.Receiver{Guard: guard, Handle: charge, MaxAttempts: 5, Timeout: time.Minute}
+	receiver := &idemredis.Receiver{Guard: guard, Handle: charge, MaxAttempts: 5, Timeout: 20 * time.Second}
 	return idemredis.Run(ctx, rdb, stream, "billing", receiver, 16,
-		idemredis.WithID(idemredis.Field("event_id")),
+		idemredis.WithIDFrom(idemid.Header("event_id")),
 		idemredis.WithDeadLetterStream(stream+":dead"))
 }
 
@@ -43,4 +46,32 @@ func ExampleNewDelivery() {
 	// Output:
 	// charged 7
 	// Ack <nil>
+}
+
+func ExampleDeadLetters() {
+	ctx, rdb := context.Background(), redis.NewClient(&redis.Options{Addr: "127.0.0.1:6379"})
+
+	letters := idemredis.NewDeadLetters(rdb, "orders:dead", "orders")
+	for letter, err := range letters.List(ctx, idemdlq.Filter{Limit: 20}) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(letter.ID, letter.Origin, letter.Error)
+	}
+
+	filter := idemdlq.Filter{Origin: "orders/billing", Limit: 100}
+	moved, err := letters.Redrive(ctx, filter, func(letter idemdlq.Letter) {
+		fmt.Println("moved", letter.ID)
+	})
+	fmt.Println(moved, err)
+}
+
+func ExamplePublisher_WithHook() {
+	rdb := redis.NewClient(&redis.Options{Addr: "127.0.0.1:6379"})
+
+	publisher := idemredis.NewPublisher(rdb).WithHook(func(_ context.Context, m idemoutbox.Message, out *redis.XAddArgs) error {
+		out.Values = []string{"event_id", m.ID, "payload", string(m.Body)}
+		return nil
+	})
+	fmt.Println(publisher.Publish(context.Background(), []idemoutbox.Message{{ID: "1", Topic: "orders", Body: []byte("{}")}}))
 }

@@ -4,67 +4,132 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/adapter"
 )
 
-// redrivePage is how many dead letters a redrive has in memory.
-const redrivePage = 32
-
-// Redrive moves the dead letters of the stream from to the stream to, oldest first, and returns how
-// many it has moved. It deletes each when Redis has added it, and leaves those that are added
-// meanwhile. It stops at the first error, and can be called again. The stream to must exist.
-//
-// A message keeps its fields, and so the id of [Field] or [WithOutboxID], but it gets a new entry
-// id. Every group of the stream gets it again, and those that remember its id skip it.
+// Redrive moves all dead letters of the stream from to the stream to, and returns how many it has
+// moved. It is short for [DeadLetters.Redrive] without a filter.
 func Redrive(ctx context.Context, client redis.UniversalClient, from, to string) (moved int, err error) {
-	if client == nil || from == "" || to == "" || from == to {
-		return 0, fmt.Errorf("%w: idemredis.Redrive: needs a client and two different streams, which are %q and %q",
-			idem.ErrInvalidOption, from, to)
-	}
-	moved, err = redrive(ctx, client, from, to)
-	if err != nil {
-		return moved, fmt.Errorf("idemredis: redrive from %q to %q: %w", from, to, err)
-	}
-	return moved, nil
+	return NewDeadLetters(client, from, to).Redrive(ctx, idemdlq.Filter{}, nil)
 }
 
-func redrive(ctx context.Context, client redis.UniversalClient, from, to string) (moved int, _ error) {
-	newest, err := client.XRevRangeN(ctx, from, "+", "-", 1).Result()
-	if err != nil || len(newest) == 0 {
-		return 0, err
+// Redrive moves the dead letters that the filter selects, oldest first, and calls progress for each
+// unless it is nil. It leaves those that are added meanwhile. It stops at the first error, and can be
+// called again.
+//
+// A message keeps its fields. It gets a new entry id, and the field idem-first-id, from which [Run]
+// takes the old one. Every group of the stream gets it again, and those that remember its id skip it.
+//
+// One script adds the entry and deletes the dead letter. If Redis refuses the script, as a cluster does
+// for streams in different slots, those are two calls. A failure between them, or a second redrive at
+// the same time, then adds a duplicate with the same id.
+func (l *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
+	r := &redrive{DeadLetters: l}
+	if err := r.run(ctx, filter, progress); err != nil {
+		return r.moved, fmt.Errorf("idemredis: redrive from %q to %q: %w", l.from, l.to, err)
 	}
-	for first := "-"; ; {
-		letters, err := readEntries(ctx, client, from, first, newest[0].ID, redrivePage)
-		if err != nil || len(letters) == 0 {
-			return moved, err
-		}
-		for _, letter := range letters {
-			if err := move(ctx, client, letter, from, to); err != nil {
-				return moved, fmt.Errorf("entry %s: %w", letter.id, err)
-			}
-			moved++
-			first = "(" + letter.id
-		}
-	}
+	return r.moved, nil
 }
 
-func move(ctx context.Context, client redis.UniversalClient, letter entry, from, to string) error {
-	fields := letter.publisherFields()
-	if len(fields) == 0 { // an entry needs one
-		fields = letter.fields
-	}
-	err := client.XAdd(ctx, &redis.XAddArgs{Stream: to, NoMkStream: true, Values: fields}).Err()
-	if errors.Is(err, redis.Nil) {
-		return fmt.Errorf("the stream %q doesn't exist", to)
-	}
-	if err != nil {
+// redrive is one call of Redrive.
+type redrive struct {
+	*DeadLetters
+	moved         int
+	scriptRefused bool
+}
+
+func (r *redrive) run(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) error {
+	if err := r.check(ctx, filter); err != nil {
 		return err
 	}
+	return r.scan(ctx, filter, func(e entry, letter idemdlq.Letter) (bool, error) {
+		moved, err := r.move(ctx, e)
+		if err != nil {
+			return false, fmt.Errorf("entry %s: %w", e.id, err)
+		}
+		if moved {
+			r.moved++
+			if progress != nil {
+				progress(letter)
+			}
+		}
+		return !filter.LimitReached(r.moved), nil
+	})
+}
+
+func (r *redrive) check(ctx context.Context, filter idemdlq.Filter) error {
+	if err := r.validate(filter); err != nil {
+		return err
+	}
+	if r.to == "" || r.to == r.from {
+		return fmt.Errorf("%w: needs two different streams", idem.ErrInvalidOption)
+	}
+	// No entry has this id. If deleting is refused, each call would duplicate the first dead letter.
+	if err := r.client.XDel(ctx, r.from, "0-0").Err(); err != nil {
+		return err
+	}
+	return r.checkExists(ctx, r.to, noDestination(r.to))
+}
+
+// moveScript moves the entry ARGV[1] of the first stream to the second, with the rest of ARGV as its
+// fields. It returns 0 if the entry is gone.
+var moveScript = redis.NewScript(`
+local from, to, id = KEYS[1], KEYS[2], ARGV[1]
+if #redis.call('XRANGE', from, id, id) == 0 then return 0 end
+if not redis.call('XADD', to, 'NOMKSTREAM', '*', unpack(ARGV, 2)) then
+	return redis.error_reply('ERR the destination is not on this server')
+end
+return redis.call('XDEL', from, id)`)
+
+// move returns false if somebody else has moved or deleted the dead letter.
+func (r *redrive) move(ctx context.Context, letter entry) (bool, error) {
+	if ctx.Err() != nil {
+		return false, ctx.Err()
+	}
 	// The end of ctx must not leave the message in both streams.
-	deleteCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout+2*r.wait.timeout)
 	defer cancel()
-	return client.XDel(deleteCtx, from, letter.id).Err()
+	fields := letter.withFirstID(r.to, r.firstID(letter))
+
+	if !r.scriptRefused {
+		moved, err := moveScript.Run(ctx, r.client, []string{r.from, r.to}, append([]string{letter.id}, fields...)).Bool()
+		if _, r.scriptRefused = errors.AsType[redis.Error](err); !r.scriptRefused {
+			return moved, err
+		}
+	}
+	if err := r.addOne(ctx, &redis.XAddArgs{Stream: r.to, NoMkStream: true, Values: fields}); err != nil {
+		return false, err
+	}
+	return true, r.client.XDel(ctx, r.from, letter.id).Err()
+}
+
+// firstID returns the id that a dead letter's message is to have in the destination.
+func (r *redrive) firstID(letter entry) string {
+	fields := letter.byName()
+	id := entryOfOrigin(fields[adapter.OriginHeader], r.to)
+	if value, ok := fields[adapter.FirstIDHeader]; ok {
+		id = adapter.DecodeFirstID(value, r.to, content(letter.message()))
+	}
+	if id == "" {
+		// The message comes from another stream, whose entry ids this one may have too.
+		return r.from + "@" + letter.id
+	}
+	return id
+}
+
+// entryOfOrigin returns the entry id in an origin "stream/group@entry". It returns "" unless the
+// origin is surely of this stream: names may contain slashes too.
+func entryOfOrigin(origin, stream string) string {
+	rest, ok := strings.CutPrefix(origin, stream+"/")
+	at := strings.LastIndex(rest, "@")
+	if !ok || at < 0 || strings.Contains(rest, "/") {
+		return ""
+	}
+	return rest[at+1:]
 }

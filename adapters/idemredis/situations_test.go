@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/adapter"
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
 )
 
@@ -76,7 +77,8 @@ func TestADeadLetterTellsWhy(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, map[string]any{
 		"order": "a", "amount": "7",
-		"idem-origin": s.stream + "/billing@" + d.msg.ID, "idem-deliveries": "1", "idem-error": "no such order",
+		"idem-first-id": adapter.EncodeFirstID(d.msg.ID, s.stream, []byte("6:amount1:75:order1:a")),
+		"idem-origin":   s.stream + "/billing@" + d.msg.ID, "idem-deliveries": "1", "idem-error": "no such order",
 	}, dead[0].Values)
 }
 

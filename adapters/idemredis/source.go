@@ -31,9 +31,9 @@ const callTimeout = 10 * time.Second
 // entry is here, its idle time is reset again and again. When it has been idle for minIdle, its
 // process must have died, and any process of the group may claim it.
 type source struct {
-	client        redis.UniversalClient // nil for NewDelivery
+	writer        // its client is nil for NewDelivery
 	stream, group string
-	id            func(redis.XMessage) string
+	id            func(*Delivery) (string, error)
 	deadLetters   string // a stream, or ""
 	minIdle       time.Duration
 	tick          time.Duration // how long a read blocks, and how often idle entries are looked for
@@ -50,12 +50,13 @@ type source struct {
 	updates  *batch.Batcher[update, struct{}]
 
 	deletedWarnings, requeueWarnings backoff.Throttle
+	warnedOfOutboxID                 atomic.Bool
 }
 
 func newSource(client redis.UniversalClient, stream, group string, opts []Option) *source {
 	s := &source{
-		client: client, stream: stream, group: group,
-		id:      func(msg redis.XMessage) string { return msg.ID },
+		writer: writer{client: client}, stream: stream, group: group,
+		id:      defaultID,
 		minIdle: 30 * time.Second,
 		tick:    time.Second,
 	}
@@ -107,7 +108,7 @@ func (s *source) next(ctx context.Context) (*Delivery, error) {
 			s.retry.Succeeded(ctx)
 			continue
 		}
-		err = fmt.Errorf("idemredis: reading %s: %w", s.name(), err)
+		err = fmt.Errorf("idemredis: reading %s: %w", s.name(), explainDenial(err))
 		if !s.retry.Worked() {
 			return nil, err
 		}

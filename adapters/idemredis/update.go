@@ -80,7 +80,7 @@ func (s *source) sendUpdates(ctx context.Context, updates []update) ([]batch.Res
 	}
 	words, err := updateScript.Run(ctx, s.client, []string{s.stream}, args...).StringSlice()
 	if err != nil {
-		return nil, err
+		return nil, explainDenial(err)
 	}
 	results := make([]batch.Result[struct{}], len(words))
 	for i, word := range words {

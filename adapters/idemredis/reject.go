@@ -48,13 +48,13 @@ func (d *Delivery) addDeadLetter(ctx context.Context, reason string) error {
 	if err != nil {
 		return err
 	}
-	fields := append(original.publisherFields(),
+	fields := append(original.withFirstID(s.stream, d.firstID),
 		adapter.OriginHeader, s.name()+"@"+d.msg.ID,
 		adapter.DeliveriesHeader, strconv.FormatInt(d.count, 10))
 	if reason != "" {
 		fields = append(fields, adapter.ErrorHeader, reason)
 	}
-	if err := s.client.XAdd(ctx, &redis.XAddArgs{Stream: s.deadLetters, Values: fields}).Err(); err != nil {
+	if err := s.addOne(ctx, &redis.XAddArgs{Stream: s.deadLetters, Values: fields}); err != nil {
 		return err
 	}
 	d.deadLettered.Store(true)
@@ -65,7 +65,7 @@ func (d *Delivery) addDeadLetter(ctx context.Context, reason string) error {
 // doesn't allow XRANGE, there are only those of Msg.
 func (d *Delivery) storedEntry(ctx context.Context) (entry, error) {
 	stored, err := readEntries(ctx, d.source.client, d.source.stream, d.msg.ID, d.msg.ID, 1)
-	if err != nil && !redis.HasErrorPrefix(err, "NOPERM") {
+	if err != nil && !isDenied(err) {
 		return entry{}, err
 	}
 	if len(stored) == 0 || d.deleted.Load() { // a stream that was made anew may have the id again

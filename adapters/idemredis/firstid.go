@@ -1,0 +1,45 @@
+package idemredis
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/idem-go/idem/internal/adapter"
+)
+
+// A redriven message is a new entry. The field adapter.FirstIDHeader has the id of its first one.
+
+// takeFirstID returns the entry without that field, so that a handler can't pass it on, and the id
+// under which the stream first had the message.
+func takeFirstID(stream string, msg redis.XMessage) (_ redis.XMessage, id string) {
+	value, ok := msg.Values[adapter.FirstIDHeader].(string)
+	if !ok {
+		return msg, msg.ID
+	}
+	msg.Values = maps.Clone(msg.Values)
+	delete(msg.Values, adapter.FirstIDHeader)
+	if id := adapter.DecodeFirstID(value, stream, content(msg)); id != "" {
+		return msg, id
+	}
+	return msg, msg.ID
+}
+
+// withFirstID returns the publisher's fields, and the one that gives them this id in this stream.
+func (e entry) withFirstID(stream, id string) []string {
+	return append(e.publisherFields(), adapter.FirstIDHeader, adapter.EncodeFirstID(id, stream, content(e.message())))
+}
+
+// content stands for the body, which an entry doesn't have. Its checksum is stored in entries, so
+// its format must never change.
+func content(msg redis.XMessage) (text []byte) {
+	for _, name := range slices.Sorted(maps.Keys(msg.Values)) {
+		if isPublisherField(name) {
+			value := fmt.Sprint(msg.Values[name])
+			text = fmt.Appendf(text, "%d:%s%d:%s", len(name), name, len(value), value)
+		}
+	}
+	return text
+}
