@@ -62,8 +62,8 @@ type Receiver[D Delivery] struct {
 
 	// HoldTimeout is the time from its arrival after which a message without a group stops
 	// waiting and backing off here. It doesn't end a run; Timeout does. The message is requeued;
-	// or rejected, if MaxAttempts is set and all its failures in the second half of that time
-	// have counted. 0 is 15 minutes, which is half of RabbitMQ's consumer_timeout.
+	// or rejected, if MaxAttempts is set and it has spent half of that time in runs and backoffs
+	// whose failures all counted. 0 is 15 minutes, which is half of RabbitMQ's consumer_timeout.
 	HoldTimeout time.Duration
 
 	// Drain is how long handlers may go on after the end of Consume's context. 0 is 30

@@ -97,7 +97,6 @@ func (s situation) afterRun() action {
 
 func (t *task[D]) situation() situation {
 	lost, pinned, hold := t.isLost(), t.isPinned(), t.r.holdTimeout()
-	blamed := t.r.MaxAttempts > 0 && !t.failures.blamedSince.IsZero()
 	return situation{
 		stopping:      t.stopCtx.Err() != nil,
 		settled:       t.d.Settled() != Unsettled,
@@ -109,7 +108,7 @@ func (t *task[D]) situation() situation {
 		failed:        t.failures.cause != nil,
 		duplicate:     t.run.duplicate,
 		rejected:      t.failures.rejected,
-		failedTooLong: blamed && time.Since(t.failures.blamedSince) >= hold/2,
+		failedTooLong: t.r.MaxAttempts > 0 && t.failures.blame.begun && t.failures.blame.time >= hold/2,
 	}
 }
 

@@ -191,3 +191,34 @@ func TestARevocableRunHasTheDeadlineOfReceive(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 	})
 }
+
+// listening writes what the Receiver tells it into its diary. It refuses a third run.
+type listening struct{ *delivery }
+
+func (d listening) JoinedGroup(group string) { d.add("joined " + group) }
+func (d listening) BeginRun() bool           { d.add("begin"); return d.count("begin") < 3 }
+func (d listening) EndRun()                  { d.add("end") }
+func (d listening) ReceiverDone()            { d.add("done") }
+
+func TestListenersLearnOfTheGroupAndOfEachRun(t *testing.T) {
+	for failures, want := range map[int]string{
+		1: "joined a, begin, run, end, begin, run, ack, end, done",
+		2: "joined a, begin, run, end, begin, run, end, begin, done",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newScene(t)
+			q := &queue{deliveries: s.messages("a/1")}
+			r := &Receiver[listening]{Logger: s.Logger, Handle: func(_ context.Context, d listening) error {
+				if d.add("run"); d.count("run") <= failures {
+					return errBroken
+				}
+				return nil
+			}}
+			require.NoError(t, r.Consume(t.Context(), 1, func(ctx context.Context) (listening, error) {
+				d, err := q.next(ctx)
+				return listening{d}, err
+			}))
+			require.Equal(t, want, q.deliveries[0].String())
+		})
+	}
+}

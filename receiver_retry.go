@@ -18,29 +18,51 @@ const (
 type failureRecord struct {
 	runs        int       // that have failed, in any way
 	counted     int       // those that count towards MaxAttempts
+	cutShort    int       // how many of the latest runs in a row have ended their delivery
 	rejections  int       // calls of Reject that have failed
 	first, last time.Time // of any kind
-	blamedSince time.Time // all failures of this delivery since then have counted; or zero
 	cause       error     // of the latest run
 	rejected    bool      // the message is to be rejected, without another run
 	owesBackoff bool      // the delivery ended before the backoff could begin
+
+	blame blame // within one delivery
 }
 
-// add records a failure. It counts if the message itself may be to blame.
-func (f *failureRecord) add(cause error, counts bool) {
+// blame measures for how long a message has been failing by its own fault. Only its runs and
+// backoffs add to that, and no wait for a worker, a duplicate or the guard's store.
+type blame struct {
+	begun bool // the latest failure has counted
+	time  time.Duration
+}
+
+func (b *blame) add(d time.Duration) {
+	if b.begun {
+		b.time += d
+	}
+}
+
+// add records a failed run. It counts if the message itself may be to blame.
+func (f *failureRecord) add(r *run, counts bool) {
 	f.runs++
-	f.cause, f.last = cause, time.Now()
+	f.cause, f.last = r.err, time.Now()
 	if f.first.IsZero() {
 		f.first = f.last
 	}
 	if !counts {
-		f.blamedSince = time.Time{}
+		f.blame = blame{}
 		return
 	}
 	f.counted++
-	if f.blamedSince.IsZero() {
-		f.blamedSince = f.last
-	}
+	f.blame.add(r.took)
+	f.blame.begun = true
+}
+
+// rejectsWithoutRun reports whether an earlier delivery's decision to reject holds for a new one.
+// As a rule it doesn't: another replica may have dead-lettered the message, and this may be its
+// redrive. It holds if run after run ends the delivery, so that none is left to reject; and for
+// the prompt redelivery of a message whose dead letter could not be written.
+func (f *failureRecord) rejectsWithoutRun(arrived time.Time) bool {
+	return f.rejected && (f.cutShort >= 2 || f.rejections > 0 && arrived.Sub(f.last) < redeliveryWait)
 }
 
 // addFailedRejection keeps the decision to reject, unless there is no place for dead letters.
@@ -53,7 +75,7 @@ func (f *failureRecord) addFailedRejection(hasDeadLetters bool) {
 
 // forLater returns the part of the record that outlives a delivery.
 func (f failureRecord) forLater(owesBackoff bool) failureRecord {
-	f.owesBackoff, f.blamedSince = owesBackoff, time.Time{}
+	f.owesBackoff, f.blame = owesBackoff, blame{}
 	if !f.rejected {
 		f.cause = nil // only a dead letter needs it, and it may refer to the body
 	}
@@ -68,18 +90,24 @@ func (t *task[D]) recordRun(err error) {
 	case settled == Ack, settled == Reject:
 		return
 	case settled != Unsettled: // the handler has requeued it
-		t.failures.add(t.run.err, false)
+		t.failures.add(&t.run, false)
 	case outcome == Ack, outcome == Postpone:
 		return
 	default:
 		interrupted := t.run.revoked || t.stopCtx.Err() != nil
 		counts := outcome != Requeue && !t.run.transient && !interrupted
-		t.failures.add(t.run.err, counts)
+		t.failures.add(&t.run, counts)
 		exhausted := counts && t.r.MaxAttempts > 0 && t.failures.counted >= t.r.MaxAttempts
 		t.failures.rejected = outcome == Reject || exhausted
 	}
 	t.r.monitor().setError(t.run.err)
-	t.saveFailures(t.isGone() && !t.run.revoked)
+	cutShort := t.run.abandoned || t.isGone()
+	if cutShort {
+		t.failures.cutShort++
+	} else {
+		t.failures.cutShort = 0
+	}
+	t.saveFailures(cutShort && !t.run.revoked)
 }
 
 // historyID returns what the message's failures are counted by.
@@ -112,6 +140,7 @@ func (t *task[D]) resumeFailures() (next action, found bool) {
 		return 0, false
 	}
 	t.failures = earlier
+	t.failures.rejected = earlier.rejectsWithoutRun(t.arrived)
 	t.r.monitor().setFailing(&t.activity, earlier.first)
 	if earlier.owesBackoff {
 		return actBackOff, true
@@ -123,7 +152,9 @@ func (t *task[D]) resumeFailures() (next action, found bool) {
 func (t *task[D]) backOff() action {
 	t.notice.end()
 	t.r.monitor().enter(&t.activity, phaseBackingOff)
+	start := time.Now()
 	t.wait(func(ctx context.Context) { backoff.Sleep(ctx, t.delay()-time.Since(t.failures.last)) })
+	t.failures.blame.add(time.Since(start))
 	t.r.monitor().enter(&t.activity, phaseWaiting)
 	return actAwaitTurn
 }

@@ -165,11 +165,11 @@ func (t *task[D]) drop() ending {
 // abandon ends a delivery whose goroutine is ending, by runtime.Goexit or by a panic.
 func (t *task[D]) abandon() ending {
 	t.report.log(slog.LevelError, errAbandoned.Error())
+	t.run.abandoned = true
 	t.recordRun(errAbandoned)
 	if t.isGone() {
 		return t.drop()
 	}
-	t.saveFailures(true)
 	return ending{result: Returned, reason: reasonAbandoned, err: t.requeue(errAbandoned, errAbandoned), departure: requeuedAlone(t.d)}
 }
 

@@ -37,10 +37,11 @@ type task[D Delivery] struct {
 
 // run is one attempt: a call of the handler, or a failure on the way to it.
 type run struct {
-	number  int       // within the delivery, from 1
-	started time.Time // zero if the handler wasn't called
-	took    time.Duration
-	revoked bool // the message went to another consumer meanwhile
+	number    int       // within the delivery, from 1
+	started   time.Time // zero if the handler wasn't called
+	took      time.Duration
+	revoked   bool // the message went to another consumer meanwhile
+	abandoned bool // the goroutine has ended in it
 
 	err       error
 	outcome   Outcome // what err asks for; Unsettled for a plain error
