@@ -32,7 +32,8 @@ type Claim struct {
 }
 
 // NewClaim returns a claim. It is for guards written elsewhere, which give each claim a
-// token of its own.
+// token of its own. Such a claim may be lost unnoticed, so it covers one run: a [Receiver]
+// releases it and calls TryBegin again just before each retry.
 func NewClaim(id Identity, token uint64) Claim { return Claim{id: id, token: token} }
 
 // Identity returns the identity that the claim was begun with.
@@ -41,6 +42,10 @@ func (c Claim) Identity() Identity { return c.id }
 // Token returns the number that no other claim of the guard has. It is 0 only in the zero
 // Claim.
 func (c Claim) Token() uint64 { return c.token }
+
+// isLocal reports whether c lives in this process's memory alone, so that only its lease ends it.
+// It is a property of the claim, since a wrapper may hide the guard's type and methods.
+func (c Claim) isLocal() bool { return c.hash != 0 || c.token == 0 }
 
 // IdempotencyGuard decides for each delivery whether its message has to run.
 // [Generational] keeps its ids in this process's memory; a guard written elsewhere

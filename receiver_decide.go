@@ -114,11 +114,17 @@ func (t *task[D]) situation() situation {
 
 // isPinned reports whether the message is retried in memory for as long as it takes.
 func (t *task[D]) isPinned() bool {
-	grouped := t.turn.inGroup()
 	deadLetters, _ := brokerDeadLetters(t.d)
-	if deadLetters && t.run.number > 0 && !t.run.transient {
-		return grouped && t.run.outcome != Requeue
+	switch {
+	case (deadLetters || countsDeliveries(t.d)) && t.inOutage(): // it must not use up its deliveries
+		return true
+	case deadLetters && t.run.number > 0 && !t.run.transient: // it may go to the broker's dead letters
+		return t.turn.inGroup() && t.run.outcome != Requeue
+	default:
+		return t.turn.inGroup() || isLast(t.d)
 	}
-	outage := t.run.transient && t.run.outcome == Unsettled
-	return grouped || isLast(t.d) || outage && (deadLetters || countsDeliveries(t.d))
+}
+
+func (t *task[D]) inOutage() bool {
+	return t.run.transient && t.run.outcome == Unsettled || t.claim.awaitsStore()
 }

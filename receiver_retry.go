@@ -129,23 +129,19 @@ func (t *task[D]) saveFailures(owesBackoff bool) {
 	}
 }
 
-// resumeFailures takes over the record of the message's earlier deliveries, if there is one. It is
-// called with the claim, so these have finished writing it.
-func (t *task[D]) resumeFailures() (next action, found bool) {
+// resumeFailures takes over the record of the message's earlier deliveries, and reports whether
+// there is one. It is called with the claim, so these have finished writing it.
+func (t *task[D]) resumeFailures() bool {
 	if t.failures.runs > 0 {
-		return 0, false
+		return false
 	}
 	earlier, found := t.r.history.Load(t.historyID())
-	if !found {
-		return 0, false
+	if found {
+		t.failures = earlier
+		t.failures.rejected = earlier.rejectsWithoutRun(t.arrived)
+		t.r.monitor().setFailing(&t.activity, earlier.first)
 	}
-	t.failures = earlier
-	t.failures.rejected = earlier.rejectsWithoutRun(t.arrived)
-	t.r.monitor().setFailing(&t.activity, earlier.first)
-	if earlier.owesBackoff {
-		return actBackOff, true
-	}
-	return actAwaitTurn, true
+	return found
 }
 
 // backOff waits until the backoff after the latest failure is over.

@@ -11,7 +11,8 @@ import (
 
 var (
 	errLost      = errors.New("idem: the broker has taken the message back")
-	errHeld      = errors.New("idem: another copy of the message has been running for too long")
+	errHeld      = errors.New("idem: HoldTimeout is over while the message waits for a worker, a running duplicate or the guard's store")
+	errStoreDown = errors.New("idem: HoldTimeout is over while the guard's store is down")
 	errAbandoned = errors.New("idem: the handler has ended its goroutine")
 )
 
@@ -52,7 +53,11 @@ func (t *task[D]) settle(last action) ending {
 	case actRequeueRequested:
 		return ending{result: Returned, reason: reasonRequested, err: t.requeue(cause, cause), departure: requeuedAlone(t.d)}
 	case actRequeueHeld:
-		return ending{result: Returned, reason: reasonHeld, err: t.requeue(nil, errHeld)}
+		err := errHeld
+		if t.claim.awaitsStore() {
+			err = errStoreDown
+		}
+		return ending{result: Returned, reason: reasonHeld, err: t.requeue(nil, err)}
 	case actRequeueFailing:
 		return ending{result: Returned, reason: reasonFailing, err: t.requeue(cause, cause)}
 	default:
@@ -208,11 +213,15 @@ type heldClaim struct {
 	checked time.Time // when begin last let the message run
 }
 
-// begin claims the message, unless the claim of an earlier attempt is still good. One that is
-// older than half a lease is replaced, since it might end during the run. The error is a panic
-// of the guard.
+// coversAnotherRun reports whether the claim of an earlier attempt is sure to last. A claim in a
+// store may have gone to another replica, and one that is half a lease old might end during the run.
+func (c *heldClaim) coversAnotherRun() bool {
+	return c.held && c.claim.isLocal() && time.Since(c.since) < leaseOf(c.guard)/2
+}
+
+// begin claims the message for a run that begins now. The error is a panic of the guard.
 func (c *heldClaim) begin(ctx context.Context, id Identity, arrived time.Time) (state State, err error) {
-	if c.guard == nil || c.held && time.Since(c.since) < leaseOf(c.guard)/2 {
+	if c.guard == nil || c.coversAnotherRun() {
 		c.checked = nowAfter(arrived)
 		return Begun, nil
 	}
@@ -234,6 +243,12 @@ func (c *heldClaim) settle(ctx context.Context, settle func(IdempotencyGuard, co
 		c.held = false
 		_ = c.report.protect("the guard", func() { settle(c.guard, ctx, c.claim) }) // protect logs it
 	}
+}
+
+// awaitsStore reports whether there is no claim, and the guard says that its store is down.
+func (c *heldClaim) awaitsStore() bool {
+	g, ok := c.guard.(interface{ StoreDown() bool })
+	return ok && !c.held && g.StoreDown()
 }
 
 // nowAfter is time.Now at half the cost: it reads only the monotonic clock.

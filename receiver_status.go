@@ -21,7 +21,7 @@ type Status struct {
 
 	Running    int // handlers
 	BackingOff int // deliveries that have failed, and wait for their next attempt
-	Waiting    int // deliveries that wait for a worker, their group, a duplicate or the guard
+	Waiting    int // deliveries that wait for a worker, their group, a duplicate, the guard or the broker
 
 	OldestRun   time.Duration // how long the oldest of the running handlers has run; 0 if none runs
 	LastSuccess time.Time     // when a message was last handled; zero if none was
@@ -82,7 +82,6 @@ type phase uint8
 const (
 	phaseWaiting phase = iota
 	phaseRunning
-	phaseSettling
 	phaseBackingOff
 )
 

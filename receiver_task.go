@@ -149,13 +149,16 @@ func (t *task[D]) askGuard() action {
 	case t.stopCtx.Err() != nil, t.isLost(): // since the guard was asked
 		return actAwaitTurn
 	}
-	if next, found := t.resumeFailures(); found {
-		return next
-	}
-	if !t.notice.begin(t.d) {
+	switch resumed := t.resumeFailures(); {
+	case resumed && t.failures.owesBackoff:
+		return actBackOff
+	case t.failures.rejected:
+		return actAwaitTurn
+	case !t.notice.begin(t.d):
 		return actDrop
+	default:
+		return actRun
 	}
-	return actRun
 }
 
 // prepare repeats the calls for the id and the group that have failed so far.
@@ -219,7 +222,7 @@ func (t *task[D]) callHandler() (err error) {
 	defer func() {
 		t.run.took, t.run.revoked = time.Since(t.run.started), scope.End()
 		t.extension.EndRun()
-		t.r.monitor().enter(&t.activity, phaseSettling)
+		t.r.monitor().enter(&t.activity, phaseWaiting)
 	}()
 	defer t.report.recover("the handler", &err)
 	return t.r.Handle(ctx, t.d)

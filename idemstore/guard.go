@@ -48,6 +48,8 @@ type Guard struct {
 	reads  breaker.Breaker // of the lookups that stand in for claims while writes fail
 	outage outageClock
 
+	recovery recovery
+
 	dropped    atomic.Int64 // completions above maxPending that no log line has counted yet
 	droppedLog backoff.Throttle
 	lookupLog  backoff.Throttle
@@ -84,15 +86,16 @@ func (g *Guard) TryBegin(ctx context.Context, id idem.Identity) (idem.Claim, ide
 	if state != idem.Begun || id.ID == "" {
 		return local, state
 	}
-	c := Claim{ID: g.id(id), Token: NewToken()}
+	c, sent := Claim{ID: g.id(id), Token: NewToken()}, time.Now()
 	switch g.tryClaim(ctx, c) {
 	case idem.Begun:
-		g.startRenewal(local, c)
-		if g.failClosed && !g.storeRecovered() { // another replica's completion may be on its way
+		g.startRenewal(local, c, sent)
+		// The claim may have expired already, or another replica's completion may be on its way.
+		if g.failClosed && (time.Since(sent) >= g.lease || !g.storeRecovered()) {
 			g.Release(ctx, local)
 			return idem.Claim{}, idem.InFlight
 		}
-		return local, idem.Begun
+		return idem.NewClaim(id, local.Token()), idem.Begun // unlike local, it covers only one run
 	case idem.Completed:
 		g.local.Complete(ctx, local)
 		return idem.Claim{}, idem.Completed
@@ -114,13 +117,17 @@ func GuardID(name string, id idem.Identity) ID {
 func (g *Guard) id(id idem.Identity) ID { return GuardID(g.name, id) }
 
 // Release implements [idem.IdempotencyGuard]. It returns when the store has released the claim,
-// since the message may come back at once. If the store fails, the claim ends with its lease.
-func (g *Guard) Release(ctx context.Context, local idem.Claim) {
-	if held, ok := g.stopRenewal(local); ok {
-		// write logs the outage.
-		_ = g.write(ctx, held.claim.ID, func(ctx context.Context) error { return g.store.Release(ctx, held.claim) })
+// since the message may come back at once. If the store fails, the release is repeated in the background.
+func (g *Guard) Release(ctx context.Context, c idem.Claim) {
+	held, ok := g.stopRenewal(c)
+	if ok && g.writeRelease(ctx, held.claim) != nil { // write logs the outage
+		g.recovery.addUnreleased(unreleasedClaim{held.claim, time.Now().Add(g.lease)})
 	}
-	g.local.Release(ctx, local)
+	g.local.Release(ctx, held.local)
+}
+
+func (g *Guard) writeRelease(ctx context.Context, c Claim) error {
+	return g.write(ctx, c.ID, func(ctx context.Context) error { return g.store.Release(ctx, c) })
 }
 
 // Forget lets a message that was handled run again. It reaches the store and this process's

@@ -22,7 +22,7 @@ const (
 // heldClaim is the claim in the store for a message that runs in this process.
 type heldClaim struct {
 	claim   Claim
-	message idem.Identity
+	local   idem.Claim
 	renewal *renewal
 }
 
@@ -102,7 +102,7 @@ func (g *Guard) lookup(ctx context.Context, c Claim) (claimStatus, error) {
 
 // startRenewal renews c until stopRenewal, or until the lease of the guard in memory is over,
 // since the local claim settles nothing after that.
-func (g *Guard) startRenewal(local idem.Claim, c Claim) {
+func (g *Guard) startRenewal(local idem.Claim, c Claim, sent time.Time) {
 	renew := func(ctx context.Context) error {
 		_, err := g.store.Renew(ctx, c, g.lease)
 		return err
@@ -111,18 +111,18 @@ func (g *Guard) startRenewal(local idem.Claim, c Claim) {
 		// Renewal goes on when the claim is another's, which may soon be released.
 		renew:    func() (bool, error) { return true, g.write(context.Background(), c.ID, renew) },
 		lost:     func() {},
-		since:    time.Now(),
+		since:    sent,
 		interval: g.lease / renewalsPerLease,
 		ttl:      g.lease,
 		limit:    g.local.Lease(),
 	}
 	r.start()
-	g.held.Store(local.Token(), heldClaim{claim: c, message: local.Identity(), renewal: r})
+	g.held.Store(local.Token(), heldClaim{claim: c, local: local, renewal: r})
 }
 
 // stopRenewal ends the renewals of a claim and returns it. It reports false if there is no such claim.
-func (g *Guard) stopRenewal(local idem.Claim) (heldClaim, bool) {
-	value, _ := g.held.LoadAndDelete(local.Token())
+func (g *Guard) stopRenewal(c idem.Claim) (heldClaim, bool) {
+	value, _ := g.held.LoadAndDelete(c.Token())
 	held, ok := value.(heldClaim)
 	if ok {
 		held.renewal.stop()

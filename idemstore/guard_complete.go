@@ -10,11 +10,11 @@ import (
 
 // Complete implements [idem.IdempotencyGuard]. If the store fails, the completion is retried: in
 // the background, or with [FailClosed] before Complete returns.
-func (g *Guard) Complete(ctx context.Context, local idem.Claim) {
+func (g *Guard) Complete(ctx context.Context, c idem.Claim) {
 	fits := g.completions.add() // first, so that Close also waits while a renewal ends
 	defer g.completions.done()
-	held, ok := g.stopRenewal(local)
-	g.local.Complete(ctx, local) // duplicates in this process needn't wait for the store
+	held, ok := g.stopRenewal(c)
+	g.local.Complete(ctx, held.local) // duplicates in this process needn't wait for the store
 	if !ok || g.writeCompletion(ctx, held) == nil {
 		return
 	}
@@ -52,7 +52,7 @@ func (g *Guard) writeCompletion(ctx context.Context, held heldClaim) error {
 			return err
 		}
 		g.log(ctx, slog.LevelWarn, "idemstore: a message may have been handled twice: another process claimed it too",
-			"queue", held.message.Destination, "id", held.message.ID)
+			"queue", held.local.Identity().Destination, "id", held.local.Identity().ID)
 		return g.completeForeign(ctx, held.claim.ID)
 	})
 }
@@ -75,5 +75,6 @@ func (g *Guard) completeForeign(ctx context.Context, id ID) error {
 // counts the others. Call it after Consume, with a context that hasn't ended.
 func (g *Guard) Close(ctx context.Context) error {
 	defer g.logDropped(ctx)
+	defer g.recovery.close()
 	return g.completions.drain(ctx)
 }

@@ -34,12 +34,17 @@ var errBreakerOpen = errors.New("idemstore: the store has failed a moment ago")
 func (g *Guard) StoreDown() bool { return g.writes.Err() != nil }
 
 // write makes a call that writes the claim of id, unless the breaker rejects it.
-func (g *Guard) write(ctx context.Context, id ID, call storeCall) error {
+func (g *Guard) write(ctx context.Context, id ID, call storeCall) (err error) {
+	defer func() {
+		if err != nil {
+			g.recovery.schedule(g.recoverStore)
+		}
+	}()
 	if !g.writes.Allow() {
 		return errBreakerOpen
 	}
 	ctx = groupcommit.Allow(ctx)
-	err := callDetached(ctx, guardTimeout, call)
+	err = callDetached(ctx, guardTimeout, call)
 	if err != nil { // one lost response is no outage
 		err = g.repeatWrite(ctx, id, call, err)
 	}
