@@ -22,7 +22,7 @@ const logInterval = time.Minute
 type logLimits struct {
 	missingID, unreachableAttempts atomic.Bool // once
 
-	failure, failing, slow, lost, overtaken, arrivedAcked, brokerError backoff.Throttle
+	failure, transient, failing, slow, lost, overtaken, arrivedAcked, brokerError backoff.Throttle
 }
 
 // throttled returns level once in each logInterval, and otherwise Debug.
@@ -40,15 +40,19 @@ type reporter struct {
 	logger *slog.Logger // nil: slog.Default()
 	limits *logLimits
 
-	panicked     bool // a stack has been logged
-	brokerFailed bool // a failed call to the broker has been logged
+	panicked, failed, failedTransiently, brokerFailed bool // each has been logged
 }
 
-// failure logs the first failure of a delivery at Info, but only once a minute.
+// failure logs a delivery's first failure at Info, but only once a minute. Transient errors have a
+// line of their own, so that they don't hide a fault of the handler.
 func (l *reporter) failure(text string, r *run, f *failureRecord) {
+	seen, throttle := &l.failed, &l.limits.failure
+	if r.transient {
+		text, seen, throttle = "idem: transient error, the message will run again", &l.failedTransiently, &l.limits.transient
+	}
 	level := slog.LevelDebug
-	if r.number == 1 {
-		level = throttled(&l.limits.failure, slog.LevelInfo)
+	if !*seen {
+		*seen, level = true, throttled(throttle, slog.LevelInfo)
 	}
 	l.log(level, text, slog.Int("attempt", f.runs), slog.Any("error", f.cause))
 }
@@ -161,8 +165,19 @@ func (r *Receiver[D]) logSlowRuns(all []activity) {
 	}
 	slices.SortFunc(slow, func(a, b activity) int { return a.runningSince.Compare(b.runningSince) })
 	for _, a := range slow[:min(len(slow), maxSlowLines)] {
-		r.warn(context.Background(), "idem: a handler has been running for over a minute; Receiver.Timeout ends its context",
+		r.warn(context.Background(), "idem: a handler has been running for over a minute", "hint", slowRunHint(r.Timeout, time.Since(a.runningSince)),
 			"duration", time.Since(a.runningSince), "slow_runs", len(slow), "queue", a.id.Destination, "id", a.id.ID)
+	}
+}
+
+func slowRunHint(timeout, running time.Duration) string {
+	switch {
+	case timeout == 0:
+		return "set Receiver.Timeout to end such runs"
+	case running > timeout:
+		return "the handler ignores its context, which Receiver.Timeout has ended"
+	default:
+		return "Receiver.Timeout will end its context"
 	}
 }
 
@@ -207,11 +222,11 @@ func (p *pool[D]) warnOfStalls() {
 		switch status := p.r.Status(); {
 		case status.BackingOff == 0 && time.Since(status.LastSuccess) < logInterval:
 			if busyGroups.Allow(busyGroupsLogInterval) {
-				p.logStall("idem: nothing is being received for the idle workers: waiting messages fill "+name+
+				p.logStall("idem: workers are idle behind busy groups", "nothing is being received for the idle workers: waiting messages fill "+name+
 					"; to go faster, raise it or use more groups", limit, status)
 			}
 		case stalled.Allow(logInterval):
-			p.logStall("idem: nothing is being received: messages that can't run fill "+name+
+			p.logStall("idem: consumer stalled", "nothing is being received: messages that can't run fill "+name+
 				"; unless this is an outage, raise it, lower MaxAttempts, or use more groups", limit, status)
 		}
 	}
@@ -231,6 +246,6 @@ func (p *pool[D]) tightestLimit() (name string, limit int64) {
 	return "MaxUnsettled", limit
 }
 
-func (p *pool[D]) logStall(text string, limit int64, status Status) {
-	p.r.warn(p.stopCtx, text, "limit", limit, "backing_off", status.BackingOff, "waiting", status.Waiting, "queue", *p.queue.Load())
+func (p *pool[D]) logStall(text, hint string, limit int64, status Status) {
+	p.r.warn(p.stopCtx, text, "limit", limit, "hint", hint, "backing_off", status.BackingOff, "waiting", status.Waiting, "queue", *p.queue.Load())
 }

@@ -194,3 +194,27 @@ func TestABacklogThatMovesIsNoStall(t *testing.T) {
 		})
 	}
 }
+
+func TestTheHintForASlowRunFitsTheTimeout(t *testing.T) {
+	for timeout, want := range map[time.Duration]string{
+		0: "set Receiver.Timeout", time.Second: "ignores its context", time.Hour: "Receiver.Timeout will end",
+	} {
+		simulate(t, timeout.String(), func(t *testing.T) {
+			b := newBroker(t, "a")
+			b.Timeout = timeout
+			b.Handle = func(context.Context, *message) error { time.Sleep(70 * time.Second); return nil }
+			b.consume(t, 1)
+			time.Sleep(2 * time.Minute)
+			require.Equal(t, 1, b.log.lines(want))
+		})
+	}
+}
+
+func TestATransientErrorDoesNotHideAFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Transient(context.DeadlineExceeded), errBroken)
+		require.NoError(t, s.Receive(t.Context(), s.delivery("a")))
+		require.Regexp(t, `INFO msg="idem: transient error.*deadline exceeded`, s.log.String())
+		require.Regexp(t, `INFO msg="idem: the handler failed.*error=broken`, s.log.String())
+	})
+}

@@ -3,6 +3,7 @@ package history
 
 import (
 	"hash/maphash"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,6 +15,8 @@ const (
 	Size = 10_000
 	// TTL ends the record of a message that another replica must have settled.
 	TTL = time.Hour
+
+	sweepInterval = time.Minute
 )
 
 // History maps keys to records. Like the guard, it bounds its memory with two generations. It
@@ -24,6 +27,7 @@ type History[K comparable, R any] struct {
 
 	mu         sync.Mutex
 	young, old map[uint64]entry[R]
+	swept time.Time
 }
 
 type entry[R any] struct {
@@ -36,7 +40,7 @@ var seed = maphash.MakeSeed()
 // Save sets the record of a key.
 func (h *History[K, R]) Save(key K, record R) {
 	hash := maphash.Comparable(seed, key)
-	h.mu.Lock()
+	h.lock()
 	defer h.unlock()
 	if h.young == nil || len(h.young) >= Size {
 		h.young, h.old = make(map[uint64]entry[R]), h.young
@@ -51,7 +55,7 @@ func (h *History[K, R]) Load(key K) (record R, found bool) {
 		return record, false
 	}
 	hash := maphash.Comparable(seed, key)
-	h.mu.Lock()
+	h.lock()
 	defer h.unlock()
 	e, found := h.young[hash]
 	if !found {
@@ -69,7 +73,7 @@ func (h *History[K, R]) Forget(key K) {
 		return
 	}
 	hash := maphash.Comparable(seed, key)
-	h.mu.Lock()
+	h.lock()
 	defer h.unlock()
 	delete(h.young, hash)
 	delete(h.old, hash)
@@ -77,6 +81,18 @@ func (h *History[K, R]) Forget(key K) {
 
 // Len returns how many records take memory.
 func (h *History[K, R]) Len() int { return int(h.size.Load()) }
+
+// lock also removes expired records now and then, so that an empty History is cheap again.
+func (h *History[K, R]) lock() {
+	h.mu.Lock()
+	if time.Since(h.swept) < sweepInterval {
+		return
+	}
+	h.swept = time.Now()
+	expired := func(_ uint64, e entry[R]) bool { return h.swept.Sub(e.saved) >= TTL }
+	maps.DeleteFunc(h.young, expired)
+	maps.DeleteFunc(h.old, expired)
+}
 
 func (h *History[K, R]) unlock() {
 	h.size.Store(int64(len(h.young) + len(h.old)))

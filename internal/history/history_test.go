@@ -24,3 +24,19 @@ func TestTheHistoryIsBounded(t *testing.T) {
 		require.False(t, found)
 	})
 }
+
+func TestARecordThatIsNeverAskedForExpires(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var h History[int, string]
+		h.Save(1, "never returns")
+		time.Sleep(TTL / 2)
+		h.Save(2, "returns late")
+		time.Sleep(TTL / 2)
+		_, found := h.Load(2)
+		require.True(t, found)
+		require.Equal(t, 1, h.Len())
+		time.Sleep(TTL)
+		h.Forget(3)
+		require.Zero(t, h.Len())
+	})
+}
