@@ -2,13 +2,16 @@ package idem
 
 import (
 	"context"
+	"fmt"
 	"hash/maphash"
 	"log/slog"
+	"math"
 	"math/bits"
 	"sync/atomic"
 	"time"
 
 	"github.com/idem-go/idem/internal/idset"
+	"github.com/idem-go/idem/internal/logging"
 )
 
 // Generational is an [IdempotencyGuard] that keeps its ids in the memory of this
@@ -24,7 +27,8 @@ type Generational struct {
 	seed   maphash.Seed
 	shards []atomic.Pointer[shard] // each is made when it is first needed
 
-	unidentified atomic.Uint64
+	unidentified     atomic.Uint64
+	nextFloodWarning atomic.Int64 // on the guard's clock
 }
 
 var _ IdempotencyGuard = (*Generational)(nil)
@@ -125,15 +129,34 @@ func (g *Generational) TryBegin(_ context.Context, id Identity) (Claim, State) {
 
 // Complete records that the message is handled. It has no effect on a claim whose
 // lease is over.
-func (g *Generational) Complete(_ context.Context, c Claim) {
+func (g *Generational) Complete(ctx context.Context, c Claim) {
 	if g.off() || c.token == 0 {
 		return
 	}
 	s := g.shard(c.hash)
 	now := s.lock(g.now())
+	early := s.completed.early
 	done := s.complete(now, &c)
+	forgot, horizon := s.completed.early > early, s.completed.horizon(now)
 	s.mu.Unlock()
 	wake(done)
+	if forgot {
+		g.warnOfFlood(ctx, now, horizon)
+	}
+}
+
+// warnOfFlood logs that a generation was filled within horizon, instead of half a window.
+func (g *Generational) warnOfFlood(ctx context.Context, now, horizon time.Duration) {
+	const interval, headroom = 5 * time.Minute, 1.3 // the shards don't fill evenly
+	due := g.nextFloodWarning.Load()
+	if int64(now) < due || !g.nextFloodWarning.CompareAndSwap(due, int64(now+interval)) {
+		return
+	}
+	tooFast := max(1, float64(g.config.window/2)/float64(max(horizon, time.Millisecond)))
+	needed := math.Ceil(float64(g.config.maxTracked)*tooFast*headroom/1000) * 1000
+	logging.Log(ctx, g.Logger(), slog.LevelWarn, "idem: the guard is full and forgets ids early",
+		"remembers", horizon, "window", g.config.window, "max_tracked", g.config.maxTracked,
+		"hint", fmt.Sprintf("at this rate, use WithMaxTracked(%.0f) or a shorter window", needed))
 }
 
 // Release gives the claim up: the message may run again. It doesn't read the clock, so it

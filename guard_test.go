@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"testing"
 	"time"
@@ -18,7 +19,7 @@ import (
 
 func newGuard(t testing.TB, opts ...idem.Option) *idem.Generational {
 	t.Helper()
-	g, err := idem.NewGenerational(opts...)
+	g, err := idem.NewGenerational(append([]idem.Option{idem.WithLogger(slog.New(slog.DiscardHandler))}, opts...)...)
 	require.NoError(t, err)
 	return g
 }

@@ -4,6 +4,7 @@ package benchmarks
 
 import (
 	"context"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -41,7 +42,7 @@ var peers = []struct {
 }
 
 func newIdem(tb testing.TB, capacity int) deduplicator {
-	guard, err := idem.NewGenerational(idem.WithWindow(window), idem.WithMaxTracked(capacity))
+	guard, err := idem.NewGenerational(idem.WithWindow(window), idem.WithMaxTracked(capacity), idem.WithLogger(slog.New(slog.DiscardHandler)))
 	require.NoError(tb, err)
 	ctx := context.Background()
 	return func(id string) bool {

@@ -75,7 +75,8 @@ func NewGuard(s Store, name string, opts ...Option) (*Guard, error) {
 		return nil, err
 	}
 	var err error
-	g.local, err = idem.NewGenerational(idem.WithWindow(min(g.window, maxLocalWindow)), idem.WithLogger(g.logger))
+	quiet := slog.New(slog.DiscardHandler) // forgetting early does no harm in front of a store
+	g.local, err = idem.NewGenerational(idem.WithWindow(min(g.window, maxLocalWindow)), idem.WithLogger(quiet))
 	return g, err
 }
 

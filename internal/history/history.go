@@ -27,7 +27,7 @@ type History[K comparable, R any] struct {
 
 	mu         sync.Mutex
 	young, old map[uint64]entry[R]
-	swept time.Time
+	swept      time.Time
 }
 
 type entry[R any] struct {
