@@ -14,10 +14,17 @@ type Latch struct {
 	ended atomic.Bool
 
 	mu       sync.Mutex // protects what follows
-	watched  bool       // AfterFunc has used onEnd, which it does only once
-	onEnd    *func()    // a pointer, so that the exported types that hold a Latch stay comparable
+	watches  int        // how often AfterFunc has set onEnd
+	onEnd    caller
 	standard *standard
 }
+
+// caller holds a func in such a way that the exported types that hold a Latch stay comparable.
+type caller interface{ call() }
+
+type callerFunc func()
+
+func (f callerFunc) call() { f() }
 
 type standard struct {
 	ctx    context.Context
@@ -33,7 +40,7 @@ func (l *Latch) End() {
 		l.standard.cancel()
 	}
 	if l.onEnd != nil {
-		go (*l.onEnd)()
+		go l.onEnd.call()
 		l.onEnd = nil
 	}
 }
@@ -68,28 +75,33 @@ func (l *Latch) context() context.Context {
 	return l.standard.ctx
 }
 
-// AfterFunc is [context.AfterFunc]. The first call for a Latch costs much less.
+// AfterFunc is [context.AfterFunc]. For one function at a time, a Latch costs much less.
 func AfterFunc(ctx context.Context, f func()) (stop func() bool) {
-	if l, ok := ctx.(*Latch); ok && l.watch(f) {
-		return l.unwatch
+	if l, ok := ctx.(*Latch); ok {
+		if number, ok := l.watch(f); ok {
+			return func() bool { return l.unwatch(number) }
+		}
 	}
 	return context.AfterFunc(ctx, f)
 }
 
-func (l *Latch) watch(f func()) bool {
+func (l *Latch) watch(f callerFunc) (number int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.watched || l.ended.Load() {
-		return false
+	if l.onEnd != nil || l.ended.Load() {
+		return 0, false
 	}
-	l.watched, l.onEnd = true, &f
-	return true
+	l.watches++
+	l.onEnd = f
+	return l.watches, true
 }
 
-func (l *Latch) unwatch() bool {
+func (l *Latch) unwatch(number int) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	stopped := l.onEnd != nil
+	if l.onEnd == nil || l.watches != number {
+		return false
+	}
 	l.onEnd = nil
-	return stopped
+	return true
 }

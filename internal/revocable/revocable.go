@@ -13,32 +13,46 @@ import (
 
 // Scope ties the context of one run to its revocation.
 type Scope struct {
-	revocation context.Context    // may be nil
-	lazy       *revocableContext  // for a revocation without a timeout
-	cancel     context.CancelFunc // for a timeout
+	revocation   context.Context    // may be nil
+	lazy         *revocableContext  // if there is a revocation, but no timeout
+	cancel       context.CancelFunc // if there is a timeout
+	stopWatching func() bool        // if there are both
 }
 
 // Begin returns a context that ends with its parent, with revocation unless that is nil, and
 // after the timeout unless that is 0. Call End when the run is over.
 func Begin(parent, revocation context.Context, timeout time.Duration) (context.Context, Scope) {
 	ctx, s := parent, Scope{revocation: revocation}
-	if revocation != nil {
+	switch {
+	case timeout > 0:
+		ctx, s.cancel = context.WithTimeout(parent, timeout)
+		if s.revoked() {
+			s.cancel()
+		} else if revocation != nil {
+			s.stopWatching = latch.AfterFunc(revocation, s.cancel)
+		}
+	case revocation != nil:
 		s.lazy = &revocableContext{parent: parent, revocation: revocation}
 		ctx = s.lazy
-	}
-	if timeout > 0 {
-		ctx, s.cancel = context.WithTimeout(ctx, timeout)
 	}
 	return ctx, s
 }
 
 // End reports whether the run was revoked. It ends the context only if that has a timeout.
 func (s Scope) End() (revoked bool) {
+	if s.lazy != nil {
+		return s.lazy.endRun()
+	}
+	if s.stopWatching != nil {
+		s.stopWatching()
+	}
 	if s.cancel != nil {
 		s.cancel()
 	}
-	return s.lazy != nil && s.lazy.endRun()
+	return s.revoked()
 }
+
+func (s Scope) revoked() bool { return s.revocation != nil && s.revocation.Err() != nil }
 
 // revocableContext is a handler's context that ends with its parent or its revocation, until
 // endRun. Unlike a cancel function, endRun doesn't end it: the handler may have passed it to a call
