@@ -2,7 +2,12 @@ package idem_test
 
 import (
 	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"strconv"
 	"testing"
+	"time"
 
 	"github.com/idem-go/idem"
 )
@@ -31,6 +36,42 @@ func BenchmarkReceive(b *testing.B) {
 				if err := r.Receive(context.Background(), d); err != nil {
 					b.Fatal(err)
 				}
+			}
+		})
+	}
+}
+
+// extendedDelivery has an ack deadline.
+type extendedDelivery struct {
+	freeDelivery
+	group string
+}
+
+func (*extendedDelivery) Extend(context.Context) time.Duration { return 10 * time.Second }
+
+// BenchmarkConsume is a new message through Consume with a guard, Timeout, Group and Extend. Two of
+// its allocations are the delivery and its id.
+func BenchmarkConsume(b *testing.B) {
+	for _, count := range []int{8, 1000} {
+		b.Run(fmt.Sprintf("groups=%d", count), func(b *testing.B) {
+			r := &idem.Receiver[*extendedDelivery]{
+				Guard:   newGuard(b),
+				Timeout: 20 * time.Second,
+				Group:   func(d *extendedDelivery) string { return d.group },
+				Handle:  func(ctx context.Context, _ *extendedDelivery) error { return ctx.Err() },
+				Logger:  slog.New(slog.DiscardHandler),
+			}
+			groups, n := numberedUpTo(count), 0
+			b.ReportAllocs()
+			b.ResetTimer()
+			err := r.Consume(b.Context(), 16, func(context.Context) (*extendedDelivery, error) {
+				if n++; n > b.N {
+					return nil, io.EOF
+				}
+				return &extendedDelivery{freeDelivery{id: idem.ID(strconv.Itoa(n))}, groups[n%count].ID}, nil
+			})
+			if err != nil {
+				b.Fatal(err)
 			}
 		})
 	}

@@ -39,6 +39,7 @@ type lossyMessage struct {
 	available time.Time
 	decided   Outcome // by the handler: Ack or Reject
 	removed   Outcome // from the queue
+	latestRun *lossyDelivery
 }
 
 // ticks returns a random time. The caller holds the lock.
@@ -79,7 +80,7 @@ func (b *lossyBroker) isEmpty() bool {
 }
 
 func (b *lossyBroker) handle(ctx context.Context, d *lossyDelivery) error {
-	took, selfRequeue, err := b.startRun(d.number)
+	took, selfRequeue, err := b.startRun(d)
 	if selfRequeue {
 		err = d.Requeue(ctx, nil)
 	}
@@ -90,10 +91,15 @@ func (b *lossyBroker) handle(ctx context.Context, d *lossyDelivery) error {
 	return err
 }
 
-// startRun checks that message n may run, and draws what the handler does.
-func (b *lossyBroker) startRun(n int) (took time.Duration, selfRequeue bool, err error) {
+// startRun checks that d may run, and draws what the handler does.
+func (b *lossyBroker) startRun(d *lossyDelivery) (took time.Duration, selfRequeue bool, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	n, m := d.number, &b.messages[d.number]
+	if m.decided == Reject && m.latestRun != d { // to the Receiver, a redelivery may be a redrive
+		m.decided = Unsettled
+	}
+	m.latestRun = d
 	assert.False(b.t, b.running[n%lossyGroups], "%d runs beside another of its group", n)
 	assert.Zero(b.t, b.messages[n].decided, "%d runs again", n)
 	if n >= lossyGroups {

@@ -110,7 +110,8 @@ func TestAStoreThatIsDownForHoldTimeout(t *testing.T) {
 		store.cutFor(time.Hour)
 		require.ErrorContains(t, r.Receive(t.Context(), d), "the guard's store is down")
 		d.counted = true
-		require.NoError(t, r.Receive(t.Context(), d), "a requeue would use up a delivery")
+		_ = r.Receive(t.Context(), d)
+		require.False(t, store.down.Load(), "each requeue during the outage would use up a delivery")
 	})
 }
 
