@@ -73,7 +73,7 @@
 #ifndef AGES            /* halves of HoldTimeout that pass for a delivery */
 #define AGES 0
 #endif
-#ifndef RENEWALS        /* claims that are older than half a lease before a run */
+#ifndef RENEWALS        /* claims that are begun anew before a retry: those in a store, and old ones */
 #define RENEWALS 0
 #endif
 #ifndef SPARE           /* 1: the last message is published by a handler that postpones */
@@ -202,6 +202,14 @@ inline remove() { /* the delivery k of Consume i, which is settled */
 	d_step {
 #ifdef FORGET_ATTEMPTS
 	ATTEMPTS = 0;
+#elif MAXATTEMPTS > 0
+	if /* as a rule the next delivery gets one more run, since it may be a redrive */
+	:: EXHAUSTED -> ATTEMPTS = MAXATTEMPTS - 1;
+#ifdef COUNT_RUNS
+		blamed[id[M]] = MAXATTEMPTS - 1
+#endif
+	:: true
+	fi;
 #endif
 	for (x : k + 1 .. c[i].n - 1) {
 		c[i].d[x-1].state = c[i].d[x].state;
