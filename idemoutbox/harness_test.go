@@ -19,11 +19,13 @@ import (
 // harness is a Store, a broker and a log on synctest's clock, which no database can share.
 // idemtest.TestOutbox runs the relay on the real ones.
 type harness struct {
-	t *testing.T
+	t          *testing.T
+	heedsFocus bool // even beyond the limit of a page
 
 	mu      sync.Mutex
 	rows    []*row
 	lastSeq int64
+	deletes []int // the number of rows in each
 	holder  string
 	expiry  time.Time
 	arrived []string
@@ -159,12 +161,29 @@ func (h *harness) Fetch(_ context.Context, scan Scan) (page Page, err error) {
 			break
 		}
 	}
+	if h.heedsFocus && scan.Focus != nil {
+		h.addFocus(&page, *scan.Focus)
+	}
 	return page, nil
+}
+
+func (h *harness) addFocus(page *Page, focus Focus) {
+	depth, blocked := map[string]int{}, map[string]bool{}
+	for _, r := range h.rows {
+		depth[r.Key]++
+		blocked[r.Key] = blocked[r.Key] || r.Attempts > 0
+		inRun := slices.Contains(focus.Keys, r.Key) && !blocked[r.Key] && depth[r.Key] <= focus.Depth
+		isDue := slices.Contains(focus.Seqs, r.Seq) && r.Attempts > 0 && !r.parked && !r.retryAt.After(time.Now())
+		if (inRun || isDue) && !slices.ContainsFunc(page.Records, func(rec Record) bool { return rec.Seq == r.Seq }) {
+			page.Records = append(page.Records, r.Record)
+		}
+	}
 }
 
 func (h *harness) Delete(ctx context.Context, seqs []int64) error {
 	defer h.lock()()
 	if ctx.Err() == nil {
+		h.deletes = append(h.deletes, len(seqs))
 		h.rows = slices.DeleteFunc(h.rows, func(r *row) bool { return slices.Contains(seqs, r.Seq) })
 	}
 	return ctx.Err()

@@ -2,6 +2,8 @@ package idemoutbox
 
 import (
 	"context"
+	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/idem-go/idem/internal/backoff"
@@ -23,16 +25,51 @@ func (r *relayRun) awaitLease(ctx context.Context) (expiry time.Time, ok bool) {
 	return time.Time{}, false
 }
 
-// keepLease renews the lease until it is lost or ctx ends.
-func (r *relayRun) keepLease(ctx context.Context, expiry time.Time) {
-	for backoff.Sleep(ctx, min(r.Lease/renewalsPerLease, time.Until(expiry)/2)) {
+// lead relays until ctx ends, the lease is lost, or the relay stalls.
+func (r *relayRun) lead(ctx context.Context, expiry time.Time) {
+	r.log(ctx, slog.LevelInfo, "idemoutbox: this relay is active")
+	r.forgetStalls()
+	activeCtx, resign := context.WithCancel(ctx)
+	var loops sync.WaitGroup
+	for _, loop := range []func(context.Context){r.relayNew, r.relayRetries} {
+		loops.Add(1)
+		go func() {
+			defer loops.Done()
+			loop(activeCtx)
+		}()
+	}
+
+	stalledIn := r.keepLease(ctx, expiry)
+	resign()
+	loops.Wait()
+	switch {
+	case ctx.Err() != nil:
+	case stalledIn != "":
+		r.log(ctx, slog.LevelWarn, "idemoutbox: this relay makes no progress and offers its lease", "in", stalledIn, "after", stallAfter)
+		r.releaseLease()
+		backoff.Sleep(ctx, 2*r.PollInterval) // until each standby has polled
+	default:
+		r.log(ctx, slog.LevelWarn, "idemoutbox: this relay has lost its lease and stands by", "lease", r.Lease)
+	}
+}
+
+// keepLease renews the lease until it is lost, ctx ends, or something stalls, which it then names.
+func (r *relayRun) keepLease(ctx context.Context, expiry time.Time) (stalledIn string) {
+	for {
+		select {
+		case <-ctx.Done():
+			return ""
+		case stalledIn = <-r.stalled:
+			return stalledIn
+		case <-time.After(min(r.Lease/renewalsPerLease, time.Until(expiry)/2)):
+		}
 		requested := time.Now()
 		held, err := r.acquireLease(expiry)
 		switch {
 		case err == nil && held:
 			expiry = requested.Add(r.Lease)
 		case err == nil, time.Until(expiry) < r.Lease/renewalsPerLease:
-			return
+			return ""
 		}
 	}
 }
@@ -40,16 +77,15 @@ func (r *relayRun) keepLease(ctx context.Context, expiry time.Time) {
 // acquireLease is not interrupted by a stop: an abandoned request could reach the database
 // after the release, and keep the other replicas waiting for a whole lease.
 func (r *relayRun) acquireLease(deadline time.Time) (held bool, err error) {
-	ctx, cancel := context.WithDeadline(r.storeCtx, deadline)
-	defer cancel()
-	err = r.callStore(ctx, func(ctx context.Context) (err error) {
-		held, err = r.Store.Acquire(ctx, r.token, r.Lease)
-		return err
+	defer r.watchForStarvation()()
+	return callStore(r.storeCtx, r, min(time.Until(deadline), longStoreTimeout), func(ctx context.Context) (bool, error) {
+		return r.Store.Acquire(ctx, r.token, r.Lease)
 	})
-	return held, err
 }
 
 func (r *relayRun) releaseLease() {
 	// A failure is logged, and the lease then expires by itself.
-	_ = r.callStore(r.storeCtx, func(ctx context.Context) error { return r.Store.Release(ctx, r.token) })
+	_, _ = callStore(r.storeCtx, r, storeTimeout, func(ctx context.Context) (struct{}, error) {
+		return struct{}{}, r.Store.Release(ctx, r.token)
+	})
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/idem-go/idem/internal/backoff"
@@ -50,12 +49,12 @@ const (
 
 	// minLease catches a number without a unit, with which no relay would ever be active.
 	minLease = 10 * time.Millisecond
-	// storeTimeout ends a call on a connection that has gone silent.
-	storeTimeout = 30 * time.Second
 	// After a stop, the batch in flight has publishGrace to be confirmed, and the store has
 	// storeGrace to delete it and release the lease. So a deployment causes no duplicates.
 	publishGrace = time.Second
 	storeGrace   = 5 * time.Second
+	// fetchGrace leaves time to release the lease after a Fetch that hangs.
+	fetchGrace = storeGrace / 2
 )
 
 func defaultBackoff(attempt int) time.Duration {
@@ -71,16 +70,25 @@ func (r *Relay) Run(ctx context.Context) error {
 	}
 	storeCtx, cancel := withGrace(ctx, storeGrace)
 	defer cancel()
-	run := &relayRun{Relay: r.withDefaults(), name: r.Store.Name(), token: rand.Text(), storeCtx: storeCtx}
+	run := &relayRun{
+		Relay: r.withDefaults(), name: r.Store.Name(), token: rand.Text(),
+		runCtx: ctx, storeCtx: storeCtx,
+		wakeup: make(chan struct{}, 1), stalled: make(chan string, 1),
+	}
+	run.fresh, run.retries = newScanner(run, Scan{}), newScanner(run, Scan{Retries: true})
+	defer run.subscribe()()
 
-	defer run.releaseLease()
 	for {
 		expiry, ok := run.awaitLease(ctx)
 		if !ok {
-			return nil
+			break
 		}
 		run.lead(ctx, expiry)
 	}
+	run.fresh.inFlight.awaitEmpty(storeCtx)
+	run.retries.inFlight.awaitEmpty(storeCtx)
+	run.releaseLease()
+	return nil
 }
 
 func (r *Relay) validate() error {
@@ -110,53 +118,22 @@ func (r *Relay) withDefaults() Relay {
 	return c
 }
 
-// relayRun is the state of one call of Run.
+// relayRun is the state of one call of Run. It outlasts a loss of the lease, so a relay that
+// gets the lease back neither repeats its unfinished batches nor starts its retries over.
 type relayRun struct {
 	Relay
 	name     string
 	token    string
-	storeCtx context.Context // ends storeGrace after the context of Run
-	term     *term           // replaced only while no batch runs
+	runCtx   context.Context // that of Run
+	storeCtx context.Context // ends storeGrace after runCtx
 
-	storeLog, retryLog, panicLog backoff.Throttle
-}
+	fresh, retries *scanner
+	recent         recentFailures
+	wakeup         chan struct{}
 
-// lead relays until ctx ends, the lease is lost, or publishing has failed for too long. Retries
-// have a loop of their own, so they never share a batch with new messages.
-func (r *relayRun) lead(ctx context.Context, expiry time.Time) {
-	r.log(ctx, slog.LevelInfo, "idemoutbox: this relay is active")
-	activeCtx, resign := context.WithCancelCause(ctx)
-	r.term = &term{resign: resign}
-	var loops sync.WaitGroup
-	for _, loop := range []func(context.Context){r.relayNew, r.relayRetries} {
-		loops.Add(1)
-		go func() {
-			defer loops.Done()
-			loop(activeCtx)
-		}()
-	}
+	stalled       chan string // names what makes no progress
+	publishing    failureStreak
+	starvedInARow int // calls of Acquire
 
-	r.keepLease(activeCtx, expiry)
-	resign(nil)
-	loops.Wait()
-	switch {
-	case ctx.Err() != nil:
-	case errors.Is(context.Cause(activeCtx), errCannotPublish):
-		r.offerLease(ctx)
-	default:
-		r.log(ctx, slog.LevelWarn, "idemoutbox: this relay has lost its lease and stands by", "lease", r.Lease)
-	}
-}
-
-// withGrace returns a context that ends grace after ctx does.
-func withGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
-	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() {
-		backoff.Sleep(graceCtx, grace)
-		cancel()
-	})
-	return graceCtx, func() {
-		stop()
-		cancel()
-	}
+	storeLog, retryLog, panicLog, starvedLog backoff.Throttle
 }

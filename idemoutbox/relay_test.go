@@ -258,8 +258,9 @@ func TestARelayThatCannotRenewResignsBeforeTheTakeover(t *testing.T) {
 }
 
 func TestFirstArrivalsStayInOrderUnderRandomFaults(t *testing.T) {
-	for seed := range uint64(10) {
+	for seed := range uint64(20) {
 		simulate(t, func(t *testing.T, h *harness) {
+			h.heedsFocus = seed >= 10
 			random := rand.New(rand.NewPCG(seed, 0))
 			calm := time.Now().Add(2 * time.Minute)
 			fault := func() error {

@@ -2,6 +2,7 @@ package idemoutbox
 
 import (
 	"context"
+	"fmt"
 	"time"
 )
 
@@ -18,10 +19,39 @@ type Store interface {
 	// Fetch returns one page of a scan over the keys.
 	Fetch(ctx context.Context, scan Scan) (Page, error)
 	// Delete removes messages that the broker has confirmed. It needs no lease: a
-	// confirmation holds whichever relay got it, and a Seq is never reused.
+	// confirmation holds whichever relay got it. See [Fetched] and [LockedError].
 	Delete(ctx context.Context, seqs []int64) error
-	// Fail records failed attempts. It does nothing once another token has taken the lease.
+	// Fail records failed attempts. It does nothing if another token has taken the lease.
+	// See [Fetched] and [LockedError].
 	Fail(ctx context.Context, token string, failures []Failure) error
+}
+
+// SQLStore is a Store that tells the relay more about its database. The outboxes of pgstore and
+// sqlstore implement it.
+type SQLStore interface {
+	Store
+	// Schema tells outboxes of one name apart for [WakeStore]. It is empty if it is not known.
+	Schema() string
+	// PoolUsage returns the connections in use and their limit, or 0 if there is no limit.
+	PoolUsage() (inUse, limit int)
+}
+
+type fetchedKey struct{}
+
+// Fetched is for authors of stores. In a relay's call of Delete or Fail, it returns the batch as
+// Fetch returned it. A failover can give a Seq to another message, so a Store must change a row
+// only if it is still the record's. The batch travels in the context to get through wrappers.
+func Fetched(ctx context.Context) []Record {
+	batch, _ := ctx.Value(fetchedKey{}).([]Record)
+	return batch
+}
+
+// LockedError is what Delete and Fail may return instead of waiting for another transaction.
+// They have written all other rows. The relay repeats the call for Seqs, and only their keys wait.
+type LockedError struct{ Seqs []int64 }
+
+func (e *LockedError) Error() string {
+	return fmt.Sprintf("another transaction has locked %d of the messages, among them seq %v", len(e.Seqs), e.Seqs[:min(len(e.Seqs), 10)])
 }
 
 // Admin is an outbox as its operator sees it. Any process may call these methods.
@@ -45,6 +75,8 @@ type Record struct {
 	Attempts  int           // that have failed
 	LastError string
 	Corrupt   error // why the row can't be decoded, as after a wrong edit. The relay parks it
+	// Stamp tells the row from others that have had its Seq. Only the Store reads it; see [Fetched].
+	Stamp int64
 }
 
 // Scan selects a [Page]. A scan visits every key once, so a long queue behind one key costs
@@ -53,14 +85,27 @@ type Scan struct {
 	// Retries selects the failed messages whose backoff is over. Otherwise the scan yields
 	// the first message of each key that has no failed or parked message.
 	Retries  bool
-	After    int64 // Next of the previous page; 0 begins a scan
-	Limit    int   // of messages
-	MaxBytes int   // the page ends with the message that brings their sizes up to this
+	After    int64  // Next of the previous page; 0 begins a scan
+	Limit    int    // of messages
+	MaxBytes int    // the page ends with the message that brings their sizes up to this
+	Focus    *Focus // may be nil, and a Store may ignore it
+}
+
+// Focus names messages that should not wait until a scan comes round to them. The Store adds
+// them to the page, within its bounds, wherever the scan stands.
+type Focus struct {
+	// Keys asks a scan of new messages for a run of each key: up to Depth of its first messages,
+	// unless it has a failed or parked one. A run must come from one snapshot of the database,
+	// or it could lack a message that commits meanwhile and yet have its successor.
+	Keys  []string
+	Depth int
+	// Seqs asks a scan of retries for those of these messages whose backoff is over.
+	Seqs []int64
 }
 
 // Page is a part of a scan. It may be empty although the scan goes on.
 type Page struct {
-	Records []Record // at most one of a key, by rising Seq
+	Records []Record // by rising Seq; at most one of a key, except for the runs of a Focus
 	Next    int64    // 0 at the end of the scan
 }
 

@@ -1,27 +1,55 @@
 package idemoutbox
 
-import "sync"
+import (
+	"reflect"
+	"sync"
+)
 
-// wakeups maps the wake-up channel of each active relay to the name of its outbox. It is
-// global because a service may enqueue and relay through different values of one outbox.
-var wakeups sync.Map
+// running maps each *relayRun to the schema of its outbox. It is global because a service may
+// enqueue and relay through different values of one outbox.
+var running sync.Map
 
-// Wake makes the relay of that outbox poll now, if it is active in this process. A commit of
-// InTx does so by itself. It never blocks, and only saves time: the relay polls anyway.
-func Wake(outbox string) {
-	for wakeup, name := range wakeups.Range {
-		if name != outbox {
-			continue
+// Wake makes the relays of all outboxes of that name poll now, if they are active in this
+// process. It never blocks, and only saves time: a relay polls anyway.
+func Wake(outbox string) { wakeInSchema(outbox, "") }
+
+// WakeStore is [Wake] for one outbox, where those of several tenants share a name. It wakes the
+// relay that runs on this very pointer or, if there is none, those with its name and schema.
+// A commit of InTx does so by itself.
+func WakeStore(store Store) {
+	found := false
+	if reflect.ValueOf(store).Kind() == reflect.Pointer { // comparing other values may panic
+		for key := range running.Range {
+			if r := key.(*relayRun); r.Store == store {
+				r.wake()
+				found = true
+			}
 		}
-		select {
-		case wakeup.(chan struct{}) <- struct{}{}:
-		default:
+	}
+	if !found {
+		wakeInSchema(store.Name(), schemaOf(store))
+	}
+}
+
+// wakeInSchema takes an empty schema for one that may be any.
+func wakeInSchema(outbox, schema string) {
+	for key, theirs := range running.Range {
+		if r := key.(*relayRun); r.name == outbox && (schema == "" || theirs == "" || theirs == schema) {
+			r.wake()
 		}
 	}
 }
 
-func subscribe(outbox string) (wakeup <-chan struct{}, unsubscribe func()) {
-	ch := make(chan struct{}, 1)
-	wakeups.Store(ch, outbox)
-	return ch, func() { wakeups.Delete(ch) }
+func schemaOf(store Store) string {
+	if s, ok := store.(SQLStore); ok {
+		return s.Schema()
+	}
+	return ""
 }
+
+func (r *relayRun) subscribe() (unsubscribe func()) {
+	running.Store(r, schemaOf(r.Store))
+	return func() { running.Delete(r) }
+}
+
+func (r *relayRun) wake() { notify(r.wakeup) }

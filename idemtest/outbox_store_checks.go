@@ -26,6 +26,7 @@ var outboxChecks = []struct {
 	{"a rollback enqueues nothing", (*outboxTest).rollback},
 	{"a refusal writes nothing and leaves the transaction usable", (*outboxTest).refusal},
 	{"a key yields one message at a time", (*outboxTest).order},
+	{"a run is the start of a key that is not blocked", (*outboxTest).runs},
 	{"a scan visits each key once", (*outboxTest).pages},
 	{"a page is bounded in bytes", (*outboxTest).pageBytes},
 	{"an open transaction is neither awaited nor skipped", (*outboxTest).lateCommit},
@@ -111,6 +112,19 @@ func (o *outboxTest) order() {
 	o.delete(o.expect(scanNew, "a/2", "A/2")...)
 	o.delete(o.expect(scanNew, "a/1")...)
 	o.expect(scanNew)
+}
+
+func (o *outboxTest) runs() {
+	o.commit(keyed("a/1", "b/1", "c/1", "a/2", "b/2", "c/2", "a/3", "a/4"))
+	records := o.expect(scanNew, "a/1", "b/1", "c/1")
+	o.fail(idemoutbox.Failure{Backoff: long}, records[1])
+	o.fail(idemoutbox.Failure{Park: true}, records[2])
+
+	scan := scanNew
+	scan.Focus = &idemoutbox.Focus{Keys: []string{"a", "b", "c", "d"}, Depth: 3}
+	run := o.fetch(scan).Records
+	depth := min(max(len(run), 1), 3) // a Store may ignore the focus
+	o.compareIDs("Fetch", run, []string{"a/1", "a/2", "a/3"}[:depth])
 }
 
 func (o *outboxTest) pages() {

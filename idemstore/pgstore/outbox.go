@@ -23,6 +23,7 @@ type Outbox struct {
 	idemoutbox.Admin // Stats, Parked, Retry and Discard
 
 	table *sqloutbox.Table
+	store *Store
 }
 
 // NewOutbox returns the outbox of that name in the schema public; [Store.Outbox] is for other
@@ -34,8 +35,19 @@ func NewOutbox(pool *pgxpool.Pool, name string, opts ...idemoutbox.Option) *Outb
 
 // Outbox is [NewOutbox] with the store's pool and schema.
 func (s *Store) Outbox(name string, opts ...idemoutbox.Option) *Outbox {
-	table := sqloutbox.New(outboxPool{s.pool}, sqloutbox.PostgreSQL, s.schema, name, opts)
-	return &Outbox{Store: table, Admin: table, table: table}
+	table := sqloutbox.New(outboxPool{s.pool}, sqloutbox.PostgreSQL, s.schema, name, opts).WithTimeout(s.timeout)
+	return &Outbox{Store: table, Admin: table, table: table, store: s}
+}
+
+var _ idemoutbox.SQLStore = (*Outbox)(nil)
+
+// Schema implements [idemoutbox.SQLStore].
+func (o *Outbox) Schema() string { return o.store.schema }
+
+// PoolUsage implements [idemoutbox.SQLStore].
+func (o *Outbox) PoolUsage() (inUse, limit int) {
+	stat := o.store.pool.Stat()
+	return int(stat.AcquiredConns()), int(stat.MaxConns())
 }
 
 // Migrate creates the tables and their schema where they are missing, and fails if they lack
@@ -55,7 +67,7 @@ func (o *Outbox) Enqueue(ctx context.Context, tx pgx.Tx, msgs ...idemoutbox.Mess
 		return err
 	})
 	if err == nil && len(msgs) > 0 {
-		AfterCommit(ctx, func(context.Context) { idemoutbox.Wake(o.Name()) })
+		AfterCommit(ctx, func(context.Context) { idemoutbox.WakeStore(o) })
 	}
 	return err
 }
@@ -63,9 +75,13 @@ func (o *Outbox) Enqueue(ctx context.Context, tx pgx.Tx, msgs ...idemoutbox.Mess
 // outboxPool implements sqloutbox.DB.
 type outboxPool struct{ pool *pgxpool.Pool }
 
-func (p outboxPool) Exec(ctx context.Context, sql string, args []any) (int64, error) {
-	tag, err := p.pool.Exec(ctx, sql, args...)
-	return tag.RowsAffected(), err
+func (p outboxPool) Exec(ctx context.Context, sql string, args []any) (n int64, err error) {
+	err = withConn(ctx, p.pool, func(conn *pgxpool.Conn) error {
+		tag, err := conn.Exec(ctx, sql, args...)
+		n = tag.RowsAffected()
+		return err
+	})
+	return n, err
 }
 
 func (p outboxPool) Query(ctx context.Context, sql string, args []any, each func(sqloutbox.Row) error) error {

@@ -15,8 +15,8 @@ type Outbox struct {
 	idemoutbox.Store // for the relay
 	idemoutbox.Admin // Stats, Parked, Retry and Discard
 
-	table   *sqloutbox.Table
-	dialect Dialect
+	table *sqloutbox.Table
+	store *Store
 }
 
 // NewOutbox returns the outbox of that name in the connection's default schema;
@@ -32,8 +32,8 @@ func (s *Store) Outbox(name string, opts ...idemoutbox.Option) *Outbox {
 	if s.dialect.outbox() == sqloutbox.MySQL {
 		pool = mysqlOutboxPool{outboxPool{s.db}}
 	}
-	table := sqloutbox.New(pool, s.dialect.outbox(), s.schema, name, opts)
-	return &Outbox{Store: table, Admin: table, table: table, dialect: s.dialect}
+	table := sqloutbox.New(pool, s.dialect.outbox(), s.schema, name, opts).WithTimeout(s.timeout)
+	return &Outbox{Store: table, Admin: table, table: table, store: s}
 }
 
 // OutboxSchema returns SQL that creates the outbox's tables, for those who run migrations with
@@ -50,6 +50,17 @@ func (d Dialect) outbox() *sqloutbox.Dialect {
 	return sqloutbox.PostgreSQL
 }
 
+var _ idemoutbox.SQLStore = (*Outbox)(nil)
+
+// Schema implements [idemoutbox.SQLStore].
+func (o *Outbox) Schema() string { return o.store.schema }
+
+// PoolUsage implements [idemoutbox.SQLStore].
+func (o *Outbox) PoolUsage() (inUse, limit int) {
+	stats := o.store.db.Stats()
+	return stats.InUse, stats.MaxOpenConnections
+}
+
 // Migrate creates the tables where they are missing, and fails if they lack a column or the
 // index. Any number of nodes may call it at once, at every start: where the tables exist, it
 // needs no right to create any.
@@ -64,7 +75,7 @@ func (o *Outbox) Enqueue(ctx context.Context, tx Tx, msgs ...idemoutbox.Message)
 	if tx == nil || tx == (*sql.Tx)(nil) {
 		return errors.New("sqlstore: Enqueue got a nil transaction; sqlstore.TxFrom returns one only under InSQLTx, for the same database")
 	}
-	if err := o.dialect.requireTx(ctx, tx); err != nil {
+	if err := o.store.dialect.requireTx(ctx, tx); err != nil {
 		return err
 	}
 	err := o.table.Enqueue(ctx, msgs, func(query string, args []any) error {
@@ -72,7 +83,7 @@ func (o *Outbox) Enqueue(ctx context.Context, tx Tx, msgs ...idemoutbox.Message)
 		return err
 	})
 	if err == nil && len(msgs) > 0 {
-		AfterCommit(ctx, func(context.Context) { idemoutbox.Wake(o.Name()) })
+		AfterCommit(ctx, func(context.Context) { idemoutbox.WakeStore(o) })
 	}
 	return err
 }

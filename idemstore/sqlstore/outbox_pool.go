@@ -3,7 +3,6 @@ package sqlstore
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
 
 	"github.com/idem-go/idem/idemstore/internal/sqloutbox"
 )
@@ -11,8 +10,12 @@ import (
 // outboxPool implements sqloutbox.DB.
 type outboxPool struct{ db *sql.DB }
 
-func (p outboxPool) Exec(ctx context.Context, query string, args []any) (int64, error) {
-	return execAndCount(ctx, p.db, query, args)
+func (p outboxPool) Exec(ctx context.Context, query string, args []any) (n int64, err error) {
+	err = withConn(ctx, p.db, func(conn *sql.Conn) (err error) {
+		n, err = execAndCount(ctx, conn, query, args)
+		return err
+	})
+	return n, err
 }
 
 func (p outboxPool) Query(ctx context.Context, query string, args []any, each func(sqloutbox.Row) error) error {
@@ -28,22 +31,17 @@ type mysqlOutboxPool struct{ outboxPool }
 
 // Exec sends a COMMIT for sessions with autocommit=0. It sends no BEGIN, because a relay that
 // froze inside a transaction would keep the lease's row locked, and nobody could take over.
-func (p mysqlOutboxPool) Exec(ctx context.Context, query string, args []any) (int64, error) {
-	conn, err := p.db.Conn(ctx)
-	if err != nil {
-		return 0, err
-	}
-	defer conn.Close()
-	n, err := execAndCount(ctx, conn, query, args)
-	if err == nil {
-		_, err = conn.ExecContext(ctx, "COMMIT")
-	}
-	if err != nil {
-		// Its transaction may be open, so the connection must not return to the pool.
-		_ = conn.Raw(func(any) error { return driver.ErrBadConn })
-		return 0, err
-	}
-	return n, nil
+func (p mysqlOutboxPool) Exec(ctx context.Context, query string, args []any) (n int64, err error) {
+	err = withConn(ctx, p.db, func(conn *sql.Conn) (err error) {
+		if n, err = execAndCount(ctx, conn, query, args); err == nil {
+			_, err = conn.ExecContext(ctx, "COMMIT")
+		}
+		if err != nil {
+			discard(conn) // its transaction may be open
+		}
+		return err
+	})
+	return n, err
 }
 
 // Query sets its own level: READ UNCOMMITTED would publish what is later rolled back.

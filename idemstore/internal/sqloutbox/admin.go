@@ -3,6 +3,7 @@ package sqloutbox
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/idem-go/idem/idemoutbox"
 )
@@ -14,11 +15,16 @@ func (t *Table) Stats(ctx context.Context) (idemoutbox.Stats, error) {
 	const text = `SELECT backlog, parked, COALESCE({age}, 0) FROM (
 		SELECT COUNT(*) AS backlog, COUNT(CASE WHEN state = 'parked' THEN 1 END) AS parked, MIN(created_at) AS created_at
 		FROM {idem_outbox} WHERE outbox = @outbox AND {replan}) totals`
-	var stats idemoutbox.Stats
-	var age int64
-	err := t.query(ctx, "stats", text, nil, func(row Row) error { return row.Scan(&stats.Backlog, &stats.Parked, &age) })
-	stats.OldestAge = fromMicros(age)
-	return stats, err
+	rows, err := query(ctx, t, "stats", text, nil, func(row Row, stats *idemoutbox.Stats) error {
+		var age int64
+		err := row.Scan(&stats.Backlog, &stats.Parked, &age)
+		stats.OldestAge = fromMicros(age)
+		return err
+	})
+	if len(rows) == 0 {
+		return idemoutbox.Stats{}, err
+	}
+	return rows[0], nil
 }
 
 // Parked implements idemoutbox.Admin.
@@ -30,13 +36,7 @@ func (t *Table) Parked(ctx context.Context, after int64, limit int) ([]idemoutbo
 	if limit < 1 {
 		return nil, t.wrapError(verb, fmt.Errorf("the limit is %d, but must be at least 1", limit))
 	}
-	var seqs []int64
-	err := t.query(ctx, verb, text, params{"after": after, "limit": limit}, func(row Row) error {
-		var seq int64
-		err := row.Scan(&seq)
-		seqs = append(seqs, seq)
-		return err
-	})
+	seqs, err := query(ctx, t, verb, text, params{"after": after, "limit": limit}, scanValue[int64])
 	if err != nil {
 		return nil, err
 	}
@@ -46,10 +46,22 @@ func (t *Table) Parked(ctx context.Context, after int64, limit int) ([]idemoutbo
 // Retry implements idemoutbox.Admin.
 func (t *Table) Retry(ctx context.Context, seqs ...int64) (int64, error) {
 	const text = "UPDATE {idem_outbox} {by seq} SET state = 'retrying', retry_at = {now} WHERE {in seqs} AND " + isParked
-	return t.execOnSeqs(ctx, "retry", text, params{}, seqs)
+	return t.execOnSeqs(ctx, "retry", text, seqs)
 }
 
 // Discard implements idemoutbox.Admin.
 func (t *Table) Discard(ctx context.Context, seqs ...int64) (int64, error) {
-	return t.execOnSeqs(ctx, "discard", "{delete} WHERE {in seqs} AND "+isParked, params{}, seqs)
+	return t.execOnSeqs(ctx, "discard", "{delete} WHERE {in seqs} AND "+isParked, seqs)
+}
+
+// execOnSeqs runs text for any number of seqs, and returns the number of affected rows.
+func (t *Table) execOnSeqs(ctx context.Context, verb, text string, seqs []int64) (total int64, err error) {
+	for chunk := range slices.Chunk(seqs, t.dialect.maxSeqs) {
+		n, err := t.exec(ctx, verb, text, params{"seqs": chunk})
+		if err != nil {
+			return total, err
+		}
+		total += n
+	}
+	return total, nil
 }

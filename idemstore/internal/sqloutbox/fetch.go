@@ -1,97 +1,123 @@
 package sqloutbox
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/idem-go/idem/idemoutbox"
 )
 
-// dueRetries has the columns of Dialect.heads. A failed message was the first of its lane
-// when it was published, so nothing blocks it.
-const dueRetries = `SELECT lane, seq, size, 0 FROM {idem_outbox} {by lane}
-	WHERE outbox = @outbox AND state = 'retrying' AND lane > @after AND retry_at <= {now} AND {replan}
-	ORDER BY lane, seq LIMIT @limit`
+// These select candidates. A failed message was the first of its lane when it was published, so
+// nothing blocks it.
+const (
+	isDue      = "outbox = @outbox AND retry_at <= {now}"
+	dueRetries = `SELECT lane, seq, size, {stamp}, 0 FROM {idem_outbox} {by lane}
+		WHERE ` + isDue + ` AND state = 'retrying' AND lane > @after AND {replan} ORDER BY lane, seq LIMIT @limit`
+	// The CASE keeps PostgreSQL from reading all retries by the index of the lanes.
+	dueAmongSeqs = `SELECT lane, seq, size, {stamp}, 0, attempts FROM {idem_outbox} {by seq}
+		WHERE {in seqs} AND ` + isDue + ` AND CASE state WHEN 'retrying' THEN 1 END = 1`
+)
 
-// head is the message whose turn it is in its lane.
-type head struct {
-	lane, seq, size int64
-	blocked         int
-}
+// maxRuns is the number of keys from which one message of each makes a large enough batch.
+const maxRuns = 250
 
 // Fetch implements idemoutbox.Store. It chooses the messages before it reads their bodies.
 func (t *Table) Fetch(ctx context.Context, scan idemoutbox.Scan) (idemoutbox.Page, error) {
-	heads, err := t.heads(ctx, scan)
-	if err != nil {
+	choose := t.chooseNew
+	if scan.Retries {
+		choose = t.chooseRetries
+	}
+	p := newPage(scan)
+	if err := choose(ctx, p); err != nil {
 		return idemoutbox.Page{}, err
 	}
-	seqs, next := fillPage(heads, scan)
-	records, err := t.load(ctx, seqs)
-	return idemoutbox.Page{Records: records, Next: next}, err
+	records, err := t.load(ctx, slices.Collect(maps.Keys(p.chosen)))
+	records = slices.DeleteFunc(records, func(rec idemoutbox.Record) bool { return rec.Stamp != p.chosen[rec.Seq] })
+	return idemoutbox.Page{Records: records, Next: p.next}, err
 }
 
-func (t *Table) heads(ctx context.Context, scan idemoutbox.Scan) ([]head, error) {
-	text := t.dialect.heads
-	if scan.Retries {
-		text = dueRetries
+// chooseNew takes the heads of the next lanes, and divides the room that is left among the runs.
+func (t *Table) chooseNew(ctx context.Context, p *page) error {
+	wantsRuns := p.Focus.Depth > 1 && len(p.Focus.Keys) > 0 && len(p.Focus.Keys) < maxRuns
+	limit := p.Limit
+	if wantsRuns && p.After > 0 {
+		// Few keys of the last page went on, so the scan is passing blocked lanes. Smaller steps
+		// leave most of the time to the runs.
+		limit = min(limit, maxRuns)
 	}
-	var heads []head
-	err := t.query(ctx, "fetch", text, params{"after": scan.After, "limit": scan.Limit}, func(row Row) error {
-		var h head
-		err := row.Scan(&h.lane, &h.seq, &h.size, &h.blocked)
-		heads = append(heads, h)
+	heads, err := query(ctx, t, "fetch", t.dialect.heads, params{"after": p.After, "limit": limit}, scanCandidate)
+	if err != nil {
 		return err
-	})
-	slices.SortStableFunc(heads, func(a, b head) int { return cmp.Compare(a.lane, b.lane) })
-	return heads, err
+	}
+	p.addHeads(heads, limit)
+	if !wantsRuns {
+		return nil
+	}
+
+	lanes, depth := p.planRuns()
+	if depth < 2 {
+		return nil
+	}
+	// One statement reads each run from its start, and whether it is blocked. Going on from a head
+	// that was read earlier could miss a message that has committed since, and return its successor.
+	runs, err := query(ctx, t, "fetch", t.dialect.runs(lanes), params{"lanes": lanes, "depth": depth}, scanCandidate)
+	p.addRuns(runs)
+	return err
 }
 
-// fillPage returns the messages of a page, and the lane after which the scan goes on, or 0.
-func fillPage(heads []head, scan idemoutbox.Scan) (seqs []int64, next int64) {
-	var size int64
-	for i, h := range heads {
-		// Overlapping transactions and a change of relay can leave a lane with two retries.
-		firstOfLane := i == 0 || heads[i-1].lane != h.lane
-		if firstOfLane && h.blocked == 0 {
-			seqs = append(seqs, h.seq)
-			size += h.size
-		}
-		if i+1 == scan.Limit || size >= int64(scan.MaxBytes) {
-			return seqs, h.lane
-		}
+// chooseRetries takes the retries of the focus, and then those of the next lanes.
+func (t *Table) chooseRetries(ctx context.Context, p *page) error {
+	heads, err := query(ctx, t, "fetch", dueRetries, params{"after": p.After, "limit": p.Limit}, scanCandidate)
+	if err != nil {
+		return err
 	}
-	return seqs, 0
+	if sawAll := p.After == 0 && len(heads) < p.Limit; !sawAll {
+		var due []candidate
+		for chunk := range slices.Chunk(p.Focus.Seqs, t.dialect.maxSeqs) {
+			found, err := query(ctx, t, "fetch", dueAmongSeqs, params{"seqs": chunk}, func(row Row, c *candidate) error {
+				return row.Scan(&c.lane, &c.seq, &c.size, &c.stamp, &c.blocked, &c.attempts)
+			})
+			if err != nil {
+				return err
+			}
+			due = append(due, found...)
+		}
+		p.addRecent(due)
+	}
+	p.addHeads(heads, p.Limit)
+	return nil
+}
+
+func scanCandidate(row Row, c *candidate) error {
+	return row.Scan(&c.lane, &c.seq, &c.size, &c.stamp, &c.blocked)
 }
 
 // load returns the records of seqs that still exist, oldest first.
 func (t *Table) load(ctx context.Context, seqs []int64) ([]idemoutbox.Record, error) {
-	const text = `SELECT seq, {texts}, headers, body, {age}, attempts, COALESCE(last_error, '')
-		FROM {idem_outbox} {by seq} WHERE {in seqs} ORDER BY seq`
+	const text = `SELECT seq, {stamp}, {texts}, headers, body, {age}, attempts, COALESCE(last_error, '')
+		FROM {idem_outbox} {by seq} WHERE {in seqs} AND outbox = @outbox ORDER BY seq`
 	records := make([]idemoutbox.Record, 0, len(seqs))
 	slices.Sort(seqs)
 	for chunk := range slices.Chunk(seqs, t.dialect.maxSeqs) {
-		err := t.query(ctx, "read messages", text, params{"seqs": chunk}, func(row Row) error {
-			rec, err := scanRecord(row)
-			records = append(records, rec)
-			return err
-		})
+		found, err := query(ctx, t, "read messages", text, params{"seqs": chunk}, scanRecord)
 		if err != nil {
 			return nil, err
 		}
+		records = append(records, found...)
 	}
 	return records, nil
 }
 
-func scanRecord(row Row) (rec idemoutbox.Record, err error) {
+func scanRecord(row Row, rec *idemoutbox.Record) error {
 	var headers string
 	var age int64
-	err = row.Scan(&rec.Seq, &rec.ID, &rec.Topic, &rec.Key, &headers, &rec.Body, &age, &rec.Attempts, &rec.LastError)
+	err := row.Scan(&rec.Seq, &rec.Stamp, &rec.ID, &rec.Topic, &rec.Key, &headers, &rec.Body, &age, &rec.Attempts, &rec.LastError)
 	if err != nil {
-		return rec, err
+		return err
 	}
 	rec.Age = fromMicros(age)
 	if headers != noHeaders {
@@ -99,7 +125,7 @@ func scanRecord(row Row) (rec idemoutbox.Record, err error) {
 			rec.Corrupt = fmt.Errorf("the column headers is not a JSON object of strings: %w", err)
 		}
 	}
-	return rec, nil
+	return nil
 }
 
 // fromMicros converts an age, which is negative after the database's clock was set back.

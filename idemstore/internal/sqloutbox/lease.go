@@ -13,12 +13,9 @@ func (t *Table) Acquire(ctx context.Context, token string, ttl time.Duration) (b
 	)
 	p := params{"token": token, "micros": ttl.Microseconds()}
 
-	var found, available bool
-	err := t.query(ctx, verb, "SELECT "+isAvailable+" FROM {idem_outbox_leases} WHERE outbox = @outbox", p, func(row Row) error {
-		found = true
-		return row.Scan(&available)
-	})
-	if err != nil || found && !available {
+	available, err := query(ctx, t, verb, "SELECT "+isAvailable+" FROM {idem_outbox_leases} WHERE outbox = @outbox", p, scanValue[bool])
+	found := len(available) > 0
+	if err != nil || found && !available[0] {
 		return false, err
 	}
 	if !found {

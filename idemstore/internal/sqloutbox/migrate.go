@@ -56,7 +56,7 @@ func (t *Table) create(ctx context.Context) error {
 	for i, statement := range statements {
 		statements[i] = strings.Replace(statement, "IF NOT EXISTS ", "IF NOT EXISTS "+t.qualify(""), 1)
 	}
-	return t.wrapError("migrate", t.db.ExecAll(ctx, statements))
+	return t.execAll(ctx, statements)
 }
 
 // createOnPostgres creates the schema too. It takes the lock of Store.Migrate, which may
@@ -75,13 +75,17 @@ func (t *Table) createOnPostgres(ctx context.Context, tables []string) error {
 		statements = append(statements, "SET LOCAL search_path = "+t.quotedSchema())
 	}
 	statements = append(statements, tables...)
-	return t.wrapError("migrate", t.db.ExecAll(ctx, statements))
+	return t.execAll(ctx, statements)
 }
 
-func (t *Table) exists(ctx context.Context, text string, p params) (found bool, err error) {
-	err = t.query(ctx, "migrate", text, p, func(Row) error {
-		found = true
-		return nil
+func (t *Table) execAll(ctx context.Context, statements []string) error {
+	_, err := sqlcommon.Call(ctx, t.timeout, func(ctx context.Context) (struct{}, error) {
+		return struct{}{}, t.db.ExecAll(ctx, statements)
 	})
-	return found, err
+	return t.wrapError("migrate", err)
+}
+
+func (t *Table) exists(ctx context.Context, text string, p params) (bool, error) {
+	rows, err := query(ctx, t, "migrate", text, p, func(Row, *struct{}) error { return nil })
+	return len(rows) > 0, err
 }

@@ -5,6 +5,13 @@ import (
 	"strings"
 )
 
+const (
+	mysqlStamp = "TIMESTAMPDIFF(MICROSECOND, TIMESTAMP '1970-01-01 00:00:00', created_at)"
+	// The LIMIT, above maxSeqs, keeps the subquery from being merged into the statement.
+	mysqlUnlocked = `(SELECT seq AS unlocked_seq FROM {idem_outbox} m {by seq} WHERE %s LIMIT 1000 FOR UPDATE SKIP LOCKED) unlocked
+		STRAIGHT_JOIN {idem_outbox} {by seq} ON seq = unlocked_seq`
+)
+
 // MySQL is version 8.0 or newer, or MariaDB 10.6 or newer. Text travels as bytes, which the
 // connection's character set can't change.
 var MySQL = &Dialect{
@@ -39,6 +46,8 @@ CREATE TABLE IF NOT EXISTS idem_outbox_leases (
 		"{later}", "UTC_TIMESTAMP(6) + INTERVAL @micros MICROSECOND",
 		"{age}", "TIMESTAMPDIFF(MICROSECOND, created_at, UTC_TIMESTAMP(6))",
 		"{in seqs}", "seq IN (@seqs)",
+		"{stamp}", mysqlStamp,
+		"{stamped}", "((seq, "+mysqlStamp+") IN (@pairs)) IS TRUE",
 		"{by seq}", "FORCE INDEX (PRIMARY)",
 		"{by lane}", "FORCE INDEX (idem_outbox_lanes)",
 		"{delete}", "DELETE {idem_outbox} FROM {idem_outbox} FORCE INDEX (PRIMARY)",
@@ -52,12 +61,15 @@ CREATE TABLE IF NOT EXISTS idem_outbox_leases (
 	noTable:     "42S02",
 	// The GROUP BY has the form that allows a loose index scan. Without _binary, MariaDB
 	// sorts all lanes before it applies the limit.
-	heads: `SELECT head.lane, head.seq, m.size, ` + isBlocked + ` FROM (
+	heads: `SELECT head.lane, head.seq, m.size, {stamp}, ` + isBlocked + ` FROM (
 			SELECT lane, MIN(seq) AS seq FROM {idem_outbox} {by lane}
 			WHERE outbox = @outbox AND state = _binary 'pending' AND lane > @after
 			GROUP BY outbox, state, lane ORDER BY outbox, state, lane LIMIT @limit
 		) head STRAIGHT_JOIN {idem_outbox} m {by seq} ON m.seq = head.seq`,
-	keepExisting: "ON DUPLICATE KEY UPDATE token = token",
+	runs:           unionOfRuns("_binary 'pending'"),
+	deleteUnlocked: "DELETE {idem_outbox} FROM " + mysqlUnlocked,
+	failUnlocked:   "UPDATE " + mysqlUnlocked + setFailure,
+	keepExisting:   "ON DUPLICATE KEY UPDATE token = token",
 	findIndex: `SELECT 1 FROM information_schema.statistics
 		WHERE table_schema = COALESCE(NULLIF(@schema, ''), DATABASE())
 		AND table_name = 'idem_outbox' AND index_name = 'idem_outbox_lanes'`,

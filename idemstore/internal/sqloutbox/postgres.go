@@ -44,6 +44,23 @@ CREATE TABLE IF NOT EXISTS idem_outbox_leases (
 // cost, and is never chosen. Unlike plan_cache_mode this needs no session or transaction.
 const postgresReplan = `(@outbox::text IS NOT NULL OR (SELECT count(*) FROM generate_series(1, 2000000000)) > 0)`
 
+const (
+	postgresStamp    = "(date_part('epoch', created_at) * 1000000)::bigint"
+	postgresUnlocked = "WHERE seq = ANY (ARRAY(SELECT seq FROM {idem_outbox} WHERE %s FOR UPDATE SKIP LOCKED))"
+	// postgresAnyFailed is evaluated once, and spares a healthy outbox two lookups for each lane.
+	postgresAnyFailed = `COALESCE(
+		(SELECT lane FROM {idem_outbox} WHERE outbox = @outbox AND state = 'retrying' AND lane > @after ORDER BY lane LIMIT 1),
+		(SELECT lane FROM {idem_outbox} WHERE outbox = @outbox AND state = 'parked' AND lane > @after ORDER BY lane LIMIT 1)) IS NOT NULL`
+	// With an equality on lane, the planner might get the order from the primary key. With a known
+	// limit that is above its estimate, it might read and sort the whole lane.
+	postgresRuns = `SELECT lane, seq, size, {stamp}, 0
+		FROM (SELECT lane AS wanted FROM unnest((SELECT @lanes::text::bigint[])) head (lane) WHERE ` + isBlocked + ` = 0) unblocked,
+		LATERAL (SELECT lane, seq, size, created_at FROM {idem_outbox}
+			WHERE outbox = @outbox AND state = 'pending' AND lane BETWEEN wanted AND wanted
+			ORDER BY lane, seq LIMIT (SELECT @depth::bigint)) run
+		WHERE {replan}`
+)
+
 // PostgreSQL is version 14 or newer.
 var PostgreSQL = &Dialect{
 	Schema: PostgresSchema,
@@ -53,6 +70,9 @@ var PostgreSQL = &Dialect{
 		"{age}", "(date_part('epoch', statement_timestamp() - created_at) * 1000000)::bigint",
 		// The subquery hides the list's length, for which the planner would scan the table.
 		"{in seqs}", "seq = ANY ((SELECT @seqs::text::bigint[])::bigint[]) AND "+postgresReplan,
+		"{stamp}", postgresStamp,
+		// IS TRUE makes it a lookup in a hash table, rather than a join that may be planned badly.
+		"{stamped}", "((seq, "+postgresStamp+") IN (SELECT * FROM unnest(@seqs::text::bigint[], @stamps::text::bigint[]))) IS TRUE",
 		"{by seq}", "",
 		"{by lane}", "",
 		"{delete}", "DELETE FROM {idem_outbox}",
@@ -64,14 +84,18 @@ var PostgreSQL = &Dialect{
 	quote:       `"`,
 	noTable:     "42P01",
 	heads: `WITH RECURSIVE head AS (
-			(SELECT lane, seq, size FROM {idem_outbox}
+			(SELECT lane, seq, size, created_at FROM {idem_outbox}
 			WHERE outbox = @outbox AND state = 'pending' AND lane > @after ORDER BY lane, seq LIMIT 1)
 		UNION ALL
-			SELECT following.* FROM head, LATERAL (SELECT lane, seq, size FROM {idem_outbox}
+			SELECT following.* FROM head, LATERAL (SELECT lane, seq, size, created_at FROM {idem_outbox}
 			WHERE outbox = @outbox AND state = 'pending' AND lane > head.lane ORDER BY lane, seq LIMIT 1) following
 		)
-		SELECT lane, seq, size, ` + isBlocked + ` FROM head WHERE {replan} LIMIT @limit`,
-	keepExisting: "ON CONFLICT DO NOTHING",
+		SELECT lane, seq, size, {stamp}, CASE WHEN ` + postgresAnyFailed + ` THEN ` + isBlocked + ` ELSE 0 END
+		FROM head WHERE {replan} LIMIT @limit`,
+	runs:           func([]int64) string { return postgresRuns },
+	deleteUnlocked: "{delete} " + postgresUnlocked,
+	failUnlocked:   "UPDATE {idem_outbox}" + setFailure + postgresUnlocked,
+	keepExisting:   "ON CONFLICT DO NOTHING",
 	findIndex: `SELECT 1 FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
 		WHERE indrelid = to_regclass(@table::text) AND relname = 'idem_outbox_lanes' AND indisvalid`,
 }

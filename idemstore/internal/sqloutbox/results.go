@@ -2,6 +2,7 @@ package sqloutbox
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -15,51 +16,116 @@ const (
 	backoffStep = 50 * time.Millisecond
 )
 
+// change is a statement that writes a result of the relay to some rows.
+type change struct {
+	verb      string
+	statement string // with %s for the condition
+	where     string // what the rows must meet, besides being those that were fetched
+	unwritten string // holds for a row that is still to be written
+	params    params
+}
+
 // Delete implements idemoutbox.Store.
 func (t *Table) Delete(ctx context.Context, seqs []int64) error {
-	_, err := t.execOnSeqs(ctx, "delete", "{delete} WHERE {in seqs}", params{}, seqs)
-	return err
+	c := change{verb: "delete", statement: t.dialect.deleteUnlocked, where: "TRUE", unwritten: "TRUE", params: params{}}
+	locked, err := t.apply(ctx, c, seqs, fetchedStamps(ctx))
+	if err != nil {
+		return err
+	}
+	return t.lockedError(c.verb, locked)
 }
+
+// setFailure is the SET clause of Dialect.failUnlocked.
+const setFailure = " SET state = @state, attempts = @attempts, last_error = @error, retry_at = {later} "
 
 // Fail implements idemoutbox.Store.
 func (t *Table) Fail(ctx context.Context, token string, failures []idemoutbox.Failure) error {
-	const text = `UPDATE {idem_outbox} {by seq}
-		SET state = @state, attempts = @attempts, last_error = @error, retry_at = {later}
-		WHERE {in seqs} AND (SELECT token FROM {idem_outbox_leases} l WHERE l.outbox = @outbox) = @token`
-
 	alike := map[idemoutbox.Failure][]int64{}
 	for _, f := range failures {
 		group := f
 		group.Seq, group.Backoff = 0, f.Backoff.Round(backoffStep)
 		alike[group] = append(alike[group], f.Seq)
 	}
+
+	c := change{
+		verb:      "record failures",
+		statement: t.dialect.failUnlocked,
+		where:     "(SELECT token FROM {idem_outbox_leases} l WHERE l.outbox = @outbox) = @token",
+		unwritten: "attempts < @attempts",
+	}
+	stamps := fetchedStamps(ctx)
+	var locked []int64
 	for f, seqs := range alike {
-		p := params{"token": token, "state": "retrying", "attempts": f.Attempts, "error": errorText(f.Error), "micros": f.Backoff.Microseconds()}
+		c.params = params{"token": token, "state": "retrying", "attempts": f.Attempts, "error": errorText(f.Error), "micros": f.Backoff.Microseconds()}
 		if f.Park {
-			p["state"] = "parked"
+			c.params["state"] = "parked"
 		}
-		if _, err := t.execOnSeqs(ctx, "record failures", text, p, seqs); err != nil {
+		skipped, err := t.apply(ctx, c, seqs, stamps)
+		if err != nil {
 			return err
 		}
+		locked = append(locked, skipped...)
 	}
-	return nil
+	return t.lockedError(c.verb, locked)
+}
+
+// apply makes a change to the rows of seqs, and returns those that it skipped as locked. Waiting
+// for one row would hold up the keys of all the others, and on MySQL the lease too.
+func (t *Table) apply(ctx context.Context, c change, seqs []int64, stamps stamps) (locked []int64, err error) {
+	for chunk := range slices.Chunk(seqs, t.dialect.maxSeqs) {
+		c.params["seqs"] = chunk
+		where := "{in seqs} AND outbox = @outbox AND " + c.where
+		if known, ok := stamps.of(chunk); ok {
+			c.params["stamps"], c.params["pairs"] = known, pairs{chunk, known}
+			where += " AND {stamped}"
+		}
+		n, err := t.exec(ctx, c.verb, fmt.Sprintf(c.statement, where), c.params)
+		if err != nil {
+			return nil, err
+		}
+		if n == int64(len(chunk)) {
+			continue
+		}
+		left, err := query(ctx, t, c.verb, "SELECT seq FROM {idem_outbox} {by seq} WHERE "+where+" AND "+c.unwritten, c.params, scanValue[int64])
+		if err != nil {
+			return nil, err
+		}
+		locked = append(locked, left...)
+	}
+	return locked, nil
+}
+
+func (t *Table) lockedError(verb string, locked []int64) error {
+	if len(locked) == 0 {
+		return nil
+	}
+	return t.wrapError(verb, &idemoutbox.LockedError{Seqs: locked})
+}
+
+// stamps maps the seq of each row that was read to its created_at. A promoted replica hands out
+// the seqs of the rows that it has missed again, but at another time.
+type stamps map[int64]int64
+
+func fetchedStamps(ctx context.Context) stamps {
+	batch := idemoutbox.Fetched(ctx)
+	s := make(stamps, len(batch))
+	for i := range batch {
+		s[batch[i].Seq] = batch[i].Stamp
+	}
+	return s
+}
+
+// of reports false if a stamp is not known, as when the caller is not a Relay.
+func (s stamps) of(seqs []int64) ([]int64, bool) {
+	known := make([]int64, len(seqs))
+	for i, seq := range seqs {
+		known[i] = s[seq]
+	}
+	return known, !slices.Contains(known, 0)
 }
 
 // errorText makes any error storable. One that the database refused would stop the relay.
 func errorText(text string) string {
 	text = text[:min(len(text), maxErrorSize)]
 	return strings.ToValidUTF8(strings.ReplaceAll(text, "\x00", "?"), "?")
-}
-
-// execOnSeqs runs text for any number of seqs, and returns the number of affected rows.
-func (t *Table) execOnSeqs(ctx context.Context, verb, text string, p params, seqs []int64) (total int64, err error) {
-	for chunk := range slices.Chunk(seqs, t.dialect.maxSeqs) {
-		p["seqs"] = chunk
-		n, err := t.exec(ctx, verb, text, p)
-		if err != nil {
-			return total, err
-		}
-		total += n
-	}
-	return total, nil
 }

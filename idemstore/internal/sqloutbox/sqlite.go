@@ -35,6 +35,8 @@ CREATE TABLE IF NOT EXISTS idem_outbox_leases (
 		"{later}", sqliteNow+" + @micros / 1000",
 		"{age}", "("+sqliteNow+" - created_at) * 1000",
 		"{in seqs}", "seq IN (@seqs)",
+		"{stamp}", "CAST(created_at AS INTEGER)",
+		"{stamped}", "((seq, CAST(created_at AS INTEGER)) IN (VALUES @pairs)) IS TRUE",
 		"{by seq}", "NOT INDEXED",
 		"{by lane}", "INDEXED BY idem_outbox_lanes",
 		"{delete}", "DELETE FROM {idem_outbox} NOT INDEXED",
@@ -46,15 +48,19 @@ CREATE TABLE IF NOT EXISTS idem_outbox_leases (
 	quote:       `"`,
 	noTable:     "no such table",
 	// The recursion starts from a row that stands for @after, which OFFSET leaves out.
-	heads: `WITH RECURSIVE head (lane, seq, size) AS (
-			SELECT @after, 0, 0
+	heads: `WITH RECURSIVE head (lane, seq, size, created_at) AS (
+			SELECT @after, 0, 0, 0
 		UNION ALL
-			SELECT m.lane, m.seq, m.size FROM head CROSS JOIN {idem_outbox} m ON m.seq = (
+			SELECT m.lane, m.seq, m.size, m.created_at FROM head CROSS JOIN {idem_outbox} m ON m.seq = (
 				SELECT seq FROM {idem_outbox} {by lane}
 				WHERE outbox = @outbox AND state = 'pending' AND lane > head.lane ORDER BY lane, seq LIMIT 1)
 			LIMIT @limit OFFSET 1
 		)
-		SELECT lane, seq, size, ` + isBlocked + ` FROM head`,
-	keepExisting: "ON CONFLICT DO NOTHING",
-	findIndex:    `SELECT 1 FROM pragma_index_list('idem_outbox', COALESCE(NULLIF(@schema, ''), 'main')) WHERE name = 'idem_outbox_lanes'`,
+		SELECT lane, seq, size, {stamp}, ` + isBlocked + ` FROM head`,
+	runs: unionOfRuns("'pending'"),
+	// SQLite locks no single rows.
+	deleteUnlocked: "{delete} WHERE %s",
+	failUnlocked:   "UPDATE {idem_outbox} {by seq}" + setFailure + "WHERE %s",
+	keepExisting:   "ON CONFLICT DO NOTHING",
+	findIndex:      `SELECT 1 FROM pragma_index_list('idem_outbox', COALESCE(NULLIF(@schema, ''), 'main')) WHERE name = 'idem_outbox_lanes'`,
 }

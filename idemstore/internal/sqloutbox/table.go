@@ -37,11 +37,18 @@ type Table struct {
 	schema  string
 	name    string
 	opts    []idemoutbox.Option
+	timeout sqlcommon.Timeout
 }
 
 // New returns the outbox of that name. An empty schema is the connection's default.
 func New(db DB, dialect *Dialect, schema, name string, opts []idemoutbox.Option) *Table {
-	return &Table{db: db, dialect: dialect, schema: schema, name: name, opts: opts}
+	return &Table{db: db, dialect: dialect, schema: schema, name: name, opts: opts, timeout: sqlcommon.DefaultTimeout}
+}
+
+// WithTimeout sets the bound of each call of the DB, before the first use, and returns t.
+func (t *Table) WithTimeout(timeout sqlcommon.Timeout) *Table {
+	t.timeout = timeout
+	return t
 }
 
 // Name returns the outbox's name.
@@ -52,18 +59,34 @@ type params map[string]any
 
 func (t *Table) exec(ctx context.Context, verb, text string, p params) (int64, error) {
 	sql, args := t.bind(text, p)
-	var n int64
-	err := sqlcommon.RetryConflicts(ctx, func() (err error) {
-		n, err = t.db.Exec(ctx, sql, args)
-		return err
+	n, err := sqlcommon.Call(ctx, t.timeout, func(ctx context.Context) (n int64, err error) {
+		err = sqlcommon.RetryConflicts(ctx, func() (err error) {
+			n, err = t.db.Exec(ctx, sql, args)
+			return err
+		})
+		return n, err
 	})
 	return n, t.wrapError(verb, err)
 }
 
-func (t *Table) query(ctx context.Context, verb, text string, p params, each func(Row) error) error {
+// query returns the rows of a statement, each as scan reads it.
+func query[T any](ctx context.Context, t *Table, verb, text string, p params, scan func(Row, *T) error) ([]T, error) {
 	sql, args := t.bind(text, p)
-	return t.wrapError(verb, t.db.Query(ctx, sql, args, each))
+	rows, err := sqlcommon.Call(ctx, t.timeout, func(ctx context.Context) (rows []T, err error) {
+		err = t.db.Query(ctx, sql, args, func(row Row) error {
+			var zero T
+			rows = append(rows, zero)
+			return scan(row, &rows[len(rows)-1])
+		})
+		return rows, err
+	})
+	if err != nil {
+		return nil, t.wrapError(verb, err)
+	}
+	return rows, nil
 }
+
+func scanValue[T any](row Row, value *T) error { return row.Scan(value) }
 
 func (t *Table) wrapError(verb string, err error) error {
 	switch {

@@ -1,0 +1,149 @@
+package idemoutbox
+
+// An active relay runs two loops, so that retries never share a batch with new messages. Each
+// scans all keys, a page at a time. Since a scan over many failing keys takes long, each also
+// names a Focus that every page serves: the keys that are flowing, or the latest failures.
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/idem-go/idem/internal/backoff"
+)
+
+const (
+	// firstRepoll is the delay after a wake-up that found nothing; it doubles up to PollInterval.
+	// Enqueue can't see the commit of a transaction that InTx doesn't manage, so it wakes the
+	// relay early, and the commit usually follows within moments.
+	firstRepoll = 4 * time.Millisecond
+	// slowAfter is how long a loop waits for a batch before it goes on with the other keys.
+	slowAfter = 250 * time.Millisecond
+)
+
+// relayNew makes the first attempt for each message, until ctx ends.
+func (r *relayRun) relayNew(ctx context.Context) {
+	delay := r.PollInterval
+	for ctx.Err() == nil {
+		idle := r.fresh.atStart()
+		for more := true; more && ctx.Err() == nil; more = !r.fresh.atStart() {
+			if r.fresh.relayPage(ctx, r.fresh.flowing.Swap(nil)) != empty {
+				idle = false
+			}
+		}
+		if !idle {
+			delay = r.PollInterval
+			continue
+		}
+		select {
+		case <-r.wakeup:
+			delay = min(firstRepoll, r.PollInterval)
+		case <-time.After(delay):
+			delay = min(2*delay, r.PollInterval)
+		case <-ctx.Done():
+		}
+	}
+}
+
+// relayRetries publishes failed messages when their backoff is over, until ctx ends.
+func (r *relayRun) relayRetries(ctx context.Context) {
+	for ctx.Err() == nil {
+		page := r.retries.relayPage(ctx, &Focus{Seqs: r.recent.seqs()})
+		if page == confirmed {
+			r.wake() // their keys may go on
+		}
+		// Without a pause after a failed page, a large backlog would keep both servers busy.
+		if page == unconfirmed || r.retries.atStart() {
+			backoff.Sleep(ctx, r.PollInterval)
+		}
+	}
+}
+
+// scanner is the position of one loop, and its unfinished batches.
+type scanner struct {
+	relay    *relayRun
+	next     Scan
+	inFlight *inFlight
+	flowing  atomic.Pointer[Focus] // of the batch that has finished last
+}
+
+// outcome is what a loop learns from a page.
+type outcome int
+
+const (
+	empty       outcome = iota
+	confirmed           // at least one message
+	unconfirmed         // all have failed, or the batch is slow
+)
+
+func newScanner(r *relayRun, scan Scan) *scanner {
+	scan.Limit, scan.MaxBytes = r.BatchSize, maxBatchBytes
+	return &scanner{relay: r, next: scan, inFlight: newInFlight()}
+}
+
+func (s *scanner) atStart() bool { return s.next.After == 0 }
+
+// relayPage fetches and relays the next page. It leaves a slow batch to finish in the
+// background, so that a message that hangs doesn't stop the outbox.
+func (s *scanner) relayPage(ctx context.Context, focus *Focus) outcome {
+	records := s.fetch(ctx, focus)
+	if len(records) == 0 {
+		return empty
+	}
+	b := &batch{relay: s.relay, records: records, start: time.Now()}
+	s.inFlight.set(b, records)
+	done := make(chan outcome, 1)
+	go s.relayBatch(ctx, b, done)
+	select {
+	case result := <-done:
+		return result
+	case <-time.After(slowAfter):
+		return unconfirmed
+	}
+}
+
+// fetch returns the next page without the keys that are in flight.
+func (s *scanner) fetch(ctx context.Context, focus *Focus) []Record {
+	// More than a full batch in flight would only overload a broker that is slow for all.
+	// A batch that ends during the Fetch still counts as busy, as the page may have its messages.
+	busy := s.inFlight.awaitBelow(ctx, s.next.Limit, s.next.MaxBytes)
+	if ctx.Err() != nil {
+		return nil
+	}
+	scan := s.next
+	scan.Focus = focus
+	graceCtx, cancel := withGrace(ctx, fetchGrace)
+	defer cancel()
+	page := retryStore(ctx, graceCtx, s.relay, func(ctx context.Context) (Page, error) { return s.relay.Store.Fetch(ctx, scan) })
+	if ctx.Err() != nil {
+		return nil
+	}
+	s.next.After = page.Next
+	return slices.DeleteFunc(page.Records, func(rec Record) bool { return busy[laneOf(&rec)] })
+}
+
+// relayBatch keeps each key in flight until its results are stored. Fetching the key earlier
+// would flood the broker with duplicates.
+func (s *scanner) relayBatch(ctx context.Context, b *batch, done chan<- outcome) {
+	flowing := b.publish(ctx)
+	result := unconfirmed
+	if len(b.published) > 0 {
+		result = confirmed
+	}
+	b.store()
+	b.report(ctx)
+	s.inFlight.set(b, b.records)
+	s.flowing.Store(&flowing)
+	done <- result
+
+	// What is left are rows that another transaction has locked.
+	for attempt := 1; len(b.records) > 0 && backoff.Sleep(s.relay.runCtx, storeBackoff(attempt)); attempt++ {
+		b.store()
+		s.inFlight.set(b, b.records)
+	}
+	s.inFlight.set(b, nil)
+	if time.Since(b.start) >= slowAfter {
+		s.relay.wake() // the loop has gone on without these keys
+	}
+}
