@@ -58,7 +58,9 @@ func (r *rabbit) start() {
 			r.marks <- struct{}{}
 			return nil
 		}
-		d := newDelivery(&bridge{id: orderID, receiver: new(Receiver)}, msg, nil)
+		b := &bridge{receiver: new(Receiver)}
+		WithID(orderID)(b)
+		d := newDelivery(b, msg, nil)
 		select {
 		case r.deliveries <- d:
 		case <-d.msgCtx.Done():

@@ -38,6 +38,7 @@ type Delivery struct {
 	msg          *message.Message
 	handler      message.HandlerFunc
 	id           idem.Identity
+	idErr        error
 	key          idem.Identity // the same for its redeliveries: id, unless that is empty
 	redeliveries int           // as a quorum queue counts them
 
@@ -54,6 +55,16 @@ type Delivery struct {
 	outcome    atomic.Uint32
 	finished   chan struct{}
 }
+
+var (
+	_ idem.Delivery           = (*Delivery)(nil)
+	_ idem.HeaderGetter       = (*Delivery)(nil)
+	_ idem.SystemNamer        = (*Delivery)(nil)
+	_ idem.RedeliveryKeyer    = (*Delivery)(nil)
+	_ idem.LastReporter       = (*Delivery)(nil)
+	_ idem.DeadLetterer       = (*Delivery)(nil)
+	_ idem.BrokerDeadLetterer = (*Delivery)(nil)
+)
 
 // result is what the middleware returns.
 type result struct {
@@ -137,7 +148,7 @@ func (d *Delivery) finish() {
 	if !d.handedOver.Load() && d.Settled() != idem.Ack {
 		d.msg.Nack()
 	}
-	if d.Last() && settled(d.msg) == idem.Requeue {
+	if d.nearsDeletion() && settled(d.msg) == idem.Requeue {
 		d.logError("idemwatermill: a message was nacked near the queue's delivery limit, at which RabbitMQ drops or dead-letters it",
 			slog.Int("deliveries", d.redeliveries+1))
 	}
@@ -161,15 +172,17 @@ func (d *Delivery) ConsumerGroup() string { return message.HandlerNameFromCtx(d.
 
 // Identity returns the message's id, with the names of its topic and handler as its destination.
 func (d *Delivery) Identity() (idem.Identity, error) {
-	if d.id == (idem.Identity{}) {
-		d.id = idem.IDAt(d.bridge.id(d.msg), destination(d.msgCtx))
+	if d.id == (idem.Identity{}) || d.idErr != nil {
+		at := destination(d.msgCtx)
+		id, err := d.bridge.id(d.msg, at)
+		d.id, d.idErr = idem.IDAt(id, at), err
 		d.key = d.id
 		if d.id.ID == "" && d.msg.UUID != "" { // with the payload, since publishers may reuse a UUID
 			d.key.ID = fmt.Sprintf("%s/%x", d.msg.UUID, maphash.Bytes(payloadSeed, d.msg.Payload))
 		}
 		d.bridge.awaitNacked(d.key)
 	}
-	return d.id, nil
+	return d.id, d.idErr
 }
 
 // RedeliveryKey is for the Receiver, which counts the attempts of a message without an id by it.
@@ -207,6 +220,14 @@ func (d *Delivery) HasDeadLetters() bool { return d.Header(middleware.ReasonForP
 // Last reports whether a quorum queue has redelivered the message so often that it should not be
 // nacked again.
 func (d *Delivery) Last() bool { return d.redeliveries >= manyDeliveries }
+
+// BrokerDeadLetters reports whether [WithBrokerDeadLetters] was given. The second result is false:
+// only groups need it.
+func (d *Delivery) BrokerDeadLetters() (enabled, onNextRequeue bool) {
+	return d.bridge.brokerDeadLetters, false
+}
+
+func (d *Delivery) nearsDeletion() bool { return d.Last() && !d.bridge.brokerDeadLetters }
 
 func (d *Delivery) settle(o idem.Outcome) bool {
 	return d.Settled() == idem.Unsettled && d.outcome.CompareAndSwap(uint32(idem.Unsettled), uint32(o))

@@ -32,10 +32,19 @@ type Receiver = idem.Receiver[*Delivery]
 // that is rejected, after MaxAttempts or by [idem.WithOutcome], is an error to the router and
 // to PoisonQueue.
 func New(r *Receiver, id func(*message.Message) string) (message.HandlerMiddleware, error) {
-	if r == nil || r.Handle != nil || id == nil {
+	return NewMiddleware(r, WithID(id))
+}
+
+// NewMiddleware is [New] with options. It needs [WithID] or [WithIDFrom].
+func NewMiddleware(r *Receiver, opts ...Option) (message.HandlerMiddleware, error) {
+	b := new(bridge)
+	for _, opt := range opts {
+		opt(b)
+	}
+	if r == nil || r.Handle != nil || b.id == nil {
 		return nil, fmt.Errorf("%w: idemwatermill.New: needs a receiver without Handle, and an id function", idem.ErrInvalidReceiver)
 	}
-	b := &bridge{id: id, receiver: r.WithHandle(func(ctx context.Context, d *Delivery) error { return d.run(ctx) })}
+	b.receiver = r.WithHandle(func(ctx context.Context, d *Delivery) error { return d.run(ctx) })
 	if err := b.receiver.Validate(); err != nil {
 		return nil, err
 	}

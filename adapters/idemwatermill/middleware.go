@@ -16,13 +16,14 @@ import (
 // bridge connects a router to a Receiver. The router publishes and acks only after the middleware
 // has returned, so the Receiver works in a goroutine of its own, which outlasts that call.
 type bridge struct {
-	receiver *Receiver
-	id       func(*message.Message) string
+	receiver          *Receiver
+	id                func(msg *message.Message, destination string) (string, error)
+	brokerDeadLetters bool
 
 	unsettled  chan struct{} // a semaphore; nil without MaxUnsettled
 	withRouter sync.Map      // by its key: the *Delivery whose result the router has
 
-	fullLog, ackedLog backoff.Throttle
+	fullLog, ackedLog, limitLog backoff.Throttle
 }
 
 func (b *bridge) middleware(h message.HandlerFunc) message.HandlerFunc {
@@ -45,6 +46,10 @@ func (b *bridge) middleware(h message.HandlerFunc) message.HandlerFunc {
 func (b *bridge) receive(d *Delivery) {
 	defer b.release()
 	defer d.finish()
+	if d.nearsDeletion() && b.limitLog.Allow(time.Minute) {
+		logging.Log(d.msgCtx, b.receiver.Logger, slog.LevelError, "idemwatermill: messages near the queue's delivery limit are retried in memory",
+			"queue", destination(d.msgCtx), "hint", "if the queue has a dead-letter exchange, pass WithBrokerDeadLetters to NewMiddleware")
+	}
 	_ = b.receiver.Receive(d.receiveCtx, d) // Observe and the log have its error
 }
 

@@ -6,11 +6,13 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v3/pkg/amqp"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
@@ -28,39 +30,71 @@ func (m quorumMarshaler) Unmarshal(d amqp091.Delivery) (*message.Message, error)
 	return m.DefaultMarshaler.Unmarshal(d)
 }
 
-func TestConsumerOnAQuorumQueue(t *testing.T) {
-	const deliveryLimit = 20 // the default of RabbitMQ 4
-	idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
-		url, queue := cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/"), "idemwatermill-"+rand.Text()
-		config := amqp.NewDurableQueueConfig(url)
-		config.Marshaler, config.Publish.ConfirmDelivery = quorumMarshaler{}, true
-		config.Queue.Arguments = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": deliveryLimit}
-		publisher, err := amqp.NewPublisher(config, watermill.NopLogger{})
-		if err != nil {
-			servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", "the address in it", err)
-		}
-		channel, err := publisher.Connection().Channel()
-		require.NoError(t, err)
-		_, err = channel.QueueDeclare(queue, true, false, false, false, config.Queue.Arguments)
+const deliveryLimit = 20 // the default of RabbitMQ 4
+
+// quorumQueue is a queue that nobody else uses, with a queue for its dead letters.
+type quorumQueue struct {
+	name, dead string
+	config     amqp.Config
+	publisher  *amqp.Publisher
+	channel    *amqp091.Channel
+	deadIDs    []string
+}
+
+func newQuorumQueue(t testing.TB) *quorumQueue {
+	url, name := cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/"), "idemwatermill-"+rand.Text()
+	q := &quorumQueue{name: name, dead: name + ".dead", config: amqp.NewDurableQueueConfig(url)}
+	q.config.Marshaler, q.config.Publish.ConfirmDelivery = quorumMarshaler{}, true
+	q.config.Queue.Arguments = amqp091.Table{
+		"x-queue-type": "quorum", "x-delivery-limit": deliveryLimit, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": q.dead,
+	}
+	var err error
+	if q.publisher, err = amqp.NewPublisher(q.config, watermill.NopLogger{}); err != nil {
+		servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", "the address in it", err)
+	}
+	t.Cleanup(func() { _ = q.publisher.Close() })
+	q.channel, err = q.publisher.Connection().Channel()
+	require.NoError(t, err)
+	for name, args := range map[string]amqp091.Table{q.name: q.config.Queue.Arguments, q.dead: nil} {
+		_, err = q.channel.QueueDeclare(name, true, false, false, false, args)
 		require.NoError(t, err)
 		t.Cleanup(func() {
-			defer publisher.Close()
-			_, err := channel.QueueDelete(queue, false, false, false)
+			_, err := q.channel.QueueDelete(name, false, false, false)
 			require.NoError(t, err)
 		})
+	}
+	return q
+}
+
+func (q *quorumQueue) publish(t testing.TB, ids ...string) {
+	for _, id := range ids {
+		require.NoError(t, q.publisher.Publish(q.name, order(id)))
+	}
+}
+
+func (q *quorumQueue) deadLetters(t testing.TB) []string {
+	for {
+		msg, ok, err := q.channel.Get(q.dead, true)
+		require.NoError(t, err)
+		if !ok {
+			return q.deadIDs
+		}
+		q.deadIDs = append(q.deadIDs, string(msg.Body))
+	}
+}
+
+func TestConsumerOnAQuorumQueue(t *testing.T) {
+	idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
+		q := newQuorumQueue(t)
 		guard, err := idem.NewGenerational()
 		require.NoError(t, err)
 		return idemtest.Consumer[*Delivery]{
-			Publish: func(t testing.TB, ids ...string) {
-				for _, id := range ids {
-					require.NoError(t, publisher.Publish(queue, order(id)))
-				}
-			},
+			Publish: q.publish,
 			Run: func(ctx context.Context, r *Receiver, _ int) error {
 				// Watermill's subscriber nacks what is running when it closes, whatever the middleware
 				// does. Only a guard that outlives the process skips that redelivery, as the README says.
 				r.Guard = guard
-				return runRouter(ctx, config, queue, r)
+				return q.runRouter(ctx, r, nil)
 			},
 			LimitDeliveries: func(testing.TB) int { return deliveryLimit },
 			// No Disconnect: watermill-amqp has a data race when it reconnects. See TestRunReportsTheConnection.
@@ -68,20 +102,39 @@ func TestConsumerOnAQuorumQueue(t *testing.T) {
 	})
 }
 
+func TestPoisonOnAQuorumQueue(t *testing.T) {
+	idemtest.TestPoison(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
+		if strings.HasSuffix(t.Name(), "its_group") {
+			t.Skip("the middleware has no groups")
+		}
+		q := newQuorumQueue(t)
+		poison, err := middleware.PoisonQueue(q.publisher, q.dead)
+		require.NoError(t, err)
+		return idemtest.Consumer[*Delivery]{
+			Publish: q.publish,
+			Run: func(ctx context.Context, r *Receiver, _ int) error {
+				return q.runRouter(ctx, r, []message.HandlerMiddleware{poison}, WithBrokerDeadLetters())
+			},
+			DeadLetters:     q.deadLetters,
+			LimitDeliveries: func(testing.TB) int { return deliveryLimit },
+		}
+	})
+}
+
 // runRouter makes the Handle of r the handler of a router.
-func runRouter(ctx context.Context, config amqp.Config, queue string, r *Receiver) error {
-	subscriber, err := amqp.NewSubscriber(config, watermill.NopLogger{})
+func (q *quorumQueue) runRouter(ctx context.Context, r *Receiver, outside []message.HandlerMiddleware, opts ...Option) error {
+	subscriber, err := amqp.NewSubscriber(q.config, watermill.NopLogger{})
 	if err != nil {
 		return err
 	}
 	defer subscriber.Close()
-	once, err := New(r.WithHandle(nil), orderID)
+	once, err := NewMiddleware(r.WithHandle(nil), append(opts, WithID(orderID))...)
 	if err != nil {
 		return err
 	}
 	router := message.NewDefaultRouter(watermill.NopLogger{})
-	router.AddMiddleware(once)
-	router.AddConsumerHandler("billing", queue, subscriber, func(msg *message.Message) error {
+	router.AddMiddleware(append(outside, once)...)
+	router.AddConsumerHandler("billing", q.name, subscriber, func(msg *message.Message) error {
 		return r.Handle(msg.Context(), &Delivery{id: idem.ID(orderID(msg))})
 	})
 	return Run(ctx, router, r, subscriber.IsConnected)

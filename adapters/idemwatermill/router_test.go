@@ -85,9 +85,9 @@ func (s *scene) poisonQueue() message.HandlerMiddleware {
 	return poison
 }
 
-func (s *scene) start() (stop func()) {
+func (s *scene) start(opts ...Option) (stop func()) {
 	s.t.Helper()
-	m, err := New(&s.receiver, orderID)
+	m, err := NewMiddleware(&s.receiver, append([]Option{WithID(orderID)}, opts...)...)
 	require.NoError(s.t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, nil)
 	require.NoError(s.t, err)

@@ -1,0 +1,41 @@
+package idemwatermill
+
+import (
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/idem-go/idem/idemid"
+	"github.com/idem-go/idem/internal/idreader"
+)
+
+// Option is a setting of [NewMiddleware].
+type Option func(*bridge)
+
+// WithID sets the function that returns the id of a message, as in [New].
+func WithID(id func(*message.Message) string) Option {
+	return func(b *bridge) {
+		if id != nil {
+			b.id = func(msg *message.Message, _ string) (string, error) { return id(msg), nil }
+		}
+	}
+}
+
+// WithIDFrom reads the id that another producer has put in the metadata or payload, as
+// [idemid.CloudEvents] does. A message without one always runs, and the middleware warns once.
+func WithIDFrom(read idemid.Func) Option {
+	return func(b *bridge) {
+		if read == nil {
+			return
+		}
+		reader, none := idreader.New(read), func() string { return "" }
+		b.id = func(msg *message.Message, destination string) (string, error) {
+			return reader.ID(idemid.Message{Header: msg.Metadata.Get, Body: msg.Payload}, none, b.receiver.Logger, destination)
+		}
+	}
+}
+
+// WithBrokerDeadLetters says that each queue behind the middleware is a quorum queue of RabbitMQ
+// with a dead-letter exchange. Failing messages are then nacked until the broker dead-letters them
+// at the delivery limit. Only transient failures are still retried in memory.
+//
+// If a queue has no dead-letter exchange, RabbitMQ deletes those messages.
+func WithBrokerDeadLetters() Option { return func(b *bridge) { b.brokerDeadLetters = true } }
