@@ -64,7 +64,7 @@ func BenchmarkPublish(b *testing.B) {
 	msgs := outboxMessages(q.name, publishBatch)
 	var plain []amqp.Publishing
 	for _, msg := range msgs {
-		plain = append(plain, fromOutbox(msg).Publishing)
+		plain = append(plain, fromOutbox(msg, "").Publishing)
 	}
 	var ratios, rates []float64
 	for b.Loop() {

@@ -41,11 +41,11 @@ func (c *confirmChannel) discard() {
 
 // publish writes all messages, then waits for their confirms and sets their results. It reports
 // whether the channel can take another batch.
-func (c *confirmChannel) publish(ctx context.Context, exchange string, mandatory bool, batch []*outgoing) (reusable bool) {
+func (c *confirmChannel) publish(ctx context.Context, mandatory bool, batch []*outgoing) (reusable bool) {
 	written := make(chan *amqp.DeferredConfirmation, len(batch))
 	writeErr := adapter.Call(ctx, func() error {
 		for _, msg := range batch {
-			confirm, err := c.channel.PublishWithDeferredConfirmWithContext(ctx, exchange, msg.key, mandatory, false, msg.Publishing)
+			confirm, err := c.channel.PublishWithDeferredConfirmWithContext(ctx, msg.Exchange, msg.RoutingKey, mandatory, false, msg.Publishing.Publishing)
 			if err != nil {
 				return err
 			}
@@ -106,8 +106,8 @@ func (c *confirmChannel) failReturned(batch []*outgoing) {
 		returned[address{r.RoutingKey, r.MessageId}] = true
 	}
 	for _, msg := range batch {
-		if returned[address{msg.key, msg.MessageId}] {
-			msg.err = fmt.Errorf("%w for the routing key %q", ErrUnroutable, msg.key)
+		if returned[address{msg.RoutingKey, msg.MessageId}] {
+			msg.err = fmt.Errorf("%w for the routing key %q", ErrUnroutable, msg.RoutingKey)
 		}
 	}
 }

@@ -2,10 +2,15 @@ package idemamqp
 
 import (
 	"context"
+	"net"
+	"strconv"
 	"testing"
 
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
 	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/require"
 )
 
 func TestConsumer(t *testing.T) {
@@ -34,4 +39,78 @@ func TestConsumer(t *testing.T) {
 			Misconfigure: func(testing.TB) { q.remove(q.name) },
 		}
 	})
+}
+
+func TestPoison(t *testing.T) {
+	t.Parallel()
+	idemtest.TestPoison(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
+		const limit = 6
+		q := newBareQueue(t)
+		opts := q.declareLimited(limit, false)
+		var dead []string
+		return idemtest.Consumer[*Delivery]{
+			Publish: func(_ testing.TB, ids ...string) { q.publish(ids...) },
+			Run: func(ctx context.Context, r *Receiver, workers int) error {
+				return Run(ctx, dial, q.name, r, workers, opts...)
+			},
+			LimitDeliveries: func(testing.TB) int { return limit },
+			DeadLetters: func(testing.TB) []string {
+				for range q.state(q.dead).Messages {
+					dead = append(dead, q.take(q.dead, 1)[0].MessageId)
+				}
+				return dead
+			},
+		}
+	})
+}
+
+func fullQueue() amqp.Table { return amqp.Table{"x-max-length": 0, "x-overflow": "reject-publish"} }
+
+func TestDeadLetters(t *testing.T) {
+	t.Parallel()
+	idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
+		return deadLetterSetup(t, deadLetterQueueArgs())
+	})
+}
+
+func TestDeadLettersInADefaultQuorumQueue(t *testing.T) {
+	t.Parallel()
+	idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
+		setup := deadLetterSetup(t, amqp.Table{"x-queue-type": "quorum"})
+		setup.RefusesList, setup.RefusesSelection = true, true
+		return setup
+	})
+}
+
+func deadLetterSetup(t testing.TB, args amqp.Table) idemtest.DeadLetterSetup[*Delivery] {
+	q := newQueueWith(t, nil)
+	q.declareWith(q.dead, args)
+	uri, err := amqp.ParseURI(serverURL())
+	require.NoError(t, err)
+	return idemtest.DeadLetterSetup[*Delivery]{
+		Publish: func(_ testing.TB, body string, headers map[string]string) {
+			q.send("", q.name, fromOutbox(idemoutbox.Message{ID: body, Body: []byte(body), Headers: headers}, "").Publishing)
+		},
+		Run: func(ctx context.Context, r *Receiver, workers int) error {
+			return Run(ctx, dial, q.name, r, workers, WithDeadLetterQueue(q.dead))
+		},
+		Body:  func(d *Delivery) string { return string(d.Msg().Body) },
+		Queue: NewDeadLetters(dial, q.dead, q.name),
+		Count: func(testing.TB) int { return q.state(q.dead).Messages },
+		Fill: func(testing.TB) func() {
+			q.remove(q.dead)
+			q.declareWith(q.dead, amqp.Table{"x-max-length": 1, "x-overflow": "reject-publish"})
+			q.send("", q.dead, withIDs("filler")...)
+			return func() { q.take(q.dead, 1) }
+		},
+		Unwritable: func(t testing.TB) idemdlq.Queue {
+			return NewDeadLetters(dial, q.dead, newQueueWith(t, fullQueue()).name)
+		},
+		Missing: NewDeadLetters(dial, q.dead+".missing", q.name),
+		Addr:    net.JoinHostPort(uri.Host, strconv.Itoa(uri.Port)),
+		Via: func(_ testing.TB, proxyAddr string) idemdlq.Queue {
+			config := amqp.Config{Dial: func(network, _ string) (net.Conn, error) { return net.Dial(network, proxyAddr) }}
+			return NewDeadLetters(func() (*amqp.Connection, error) { return amqp.DialConfig(serverURL(), config) }, q.dead, q.name)
+		},
+	}
 }

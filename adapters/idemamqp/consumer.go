@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/idem-go/idem"
@@ -29,11 +30,14 @@ type consumer struct {
 	stopCtx       context.Context // Run's
 	dial          dialer
 	logger        *slog.Logger
+	status        func() idem.Status
 	link          *idem.Link
 	retry         adapter.FetchRetry
 	deadLetters   *sender // dials only when it is used
 	limitLog      limitLog
+	alarmWarnings backoff.Throttle
 	streamWarning sync.Once
+	extraRefused  atomic.Bool // the broker limits the consumers of a channel
 
 	// Only for the goroutine that calls next.
 	session     *session // nil between connections
@@ -48,12 +52,14 @@ func newConsumer(stopCtx context.Context, dial dialer, receiver *Receiver, cfg c
 		stopCtx:     stopCtx,
 		dial:        dial,
 		logger:      receiver.Logger,
+		status:      receiver.Status,
 		link:        receiver.NewLink(cfg.queue),
-		deadLetters: newSender(dial, "", 1),
+		deadLetters: newSender(dial, 1),
 		errorLogs:   make(map[int]*backoff.Throttle),
 	}
+	c.deadLetters.failFast = cfg.brokerDeadLetters // the dead-letter exchange works during an alarm
 	c.retry.Link, c.retry.MaxDelay = c.link, maxReconnectDelay
-	c.limitLog.log = c.log
+	c.limitLog.log, c.limitLog.deadLettered = c.log, cfg.brokerDeadLetters
 	return c
 }
 
@@ -85,6 +91,7 @@ func (c *consumer) receive(ctx context.Context) (*Delivery, error) {
 		c.log(slog.LevelInfo, "idemamqp: consuming")
 		c.link.Up(ctx)
 		go s.watch()
+		go s.credit.run()
 		if c.declare { // so it is a quorum queue, which the user may inspect
 			go s.watchLeader(reportInterval, inspectQueue)
 		}
@@ -161,6 +168,12 @@ func (c *consumer) warnOfStream(msg *amqp.Delivery) {
 			c.log(slog.LevelWarn, "idemamqp: the queue is a stream, which Run reads from its end: "+
 				"messages published while it isn't connected are never handled; use a quorum queue", "offset", offset)
 		})
+	}
+}
+
+func (c *consumer) warnOfAlarm(err error) {
+	if c.alarmWarnings.Allow(adapter.LogInterval) {
+		c.log(slog.LevelWarn, "idemamqp: rejecting through the dead-letter exchange", "error", err)
 	}
 }
 

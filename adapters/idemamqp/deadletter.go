@@ -16,25 +16,23 @@ const (
 	deathsHeader        = "x-death"
 )
 
-// Headers for what a message would lose when it is published again.
-const (
-	exchangeHeader   = "idem-exchange"
-	routingKeyHeader = "idem-routing-key"
-	userIDHeader     = "idem-user-id"
-)
+// userIDHeader keeps the UserId of a message that is published again.
+const userIDHeader = "idem-user-id"
 
 // publishDeadLetter returns nil once the dead-letter queue has the message.
 func (c *consumer) publishDeadLetter(ctx context.Context, msg *amqp.Delivery, cause error) error {
 	letter := republish(msg, *c.deadLetterQueue)
-	letter.notes = append(letter.notes, routeNotes(msg.Exchange, msg.RoutingKey)...)
-	letter.notes = append(letter.notes,
-		adapter.Header{Name: adapter.OriginHeader, Value: c.queue},
-		adapter.Header{Name: adapter.ErrorHeader, Value: adapter.ErrorText(cause)})
+	letter.noteRoute(msg.Exchange, msg.RoutingKey)
+	letter.notes = append(letter.notes, deathNotes(c.queue, adapter.ErrorText(cause))...)
 	c.deadLetters.send(ctx, letter)
 	if letter.err != nil {
 		return fmt.Errorf("idemamqp: publishing to the dead-letter queue %q: %w", *c.deadLetterQueue, letter.err)
 	}
 	return nil
+}
+
+func deathNotes(origin, errorText string) []adapter.Header {
+	return []adapter.Header{{Name: adapter.OriginHeader, Value: origin}, {Name: adapter.ErrorHeader, Value: errorText}}
 }
 
 // republish returns msg for another queue. It is persistent and doesn't expire, since it will be
@@ -47,9 +45,8 @@ func republish(msg *amqp.Delivery, queue string) *outgoing {
 		}
 	}
 	return &outgoing{
-		key:   queue,
 		notes: []adapter.Header{{Name: userIDHeader, Value: msg.UserId}},
-		Publishing: amqp.Publishing{
+		Publishing: Publishing{RoutingKey: queue, Publishing: amqp.Publishing{
 			Headers:         headers,
 			ContentType:     msg.ContentType,
 			ContentEncoding: msg.ContentEncoding,
@@ -62,7 +59,7 @@ func republish(msg *amqp.Delivery, queue string) *outgoing {
 			Type:            msg.Type,
 			AppId:           msg.AppId,
 			Body:            msg.Body,
-		},
+		}},
 	}
 }
 
@@ -70,43 +67,9 @@ func republish(msg *amqp.Delivery, queue string) *outgoing {
 // that would send it to more queues.
 func survivesRepublishing(header string) bool {
 	switch header {
-	case "CC", "BCC", deliveryCountHeader, "x-acquired-count", streamOffsetHeader, deathsHeader:
+	case "CC", "BCC", deliveryCountHeader, "x-acquired-count", streamOffsetHeader, deathsHeader, redrivenToHeader:
 		return false
 	}
 	return !adapter.IsDeadLetterHeader(header) &&
 		!strings.HasPrefix(header, "x-first-death-") && !strings.HasPrefix(header, "x-last-death-")
-}
-
-// routeNotes returns the headers that restoreRoute reads.
-func routeNotes(exchange, key string) []adapter.Header {
-	if exchange == "" {
-		return nil
-	}
-	return []adapter.Header{{Name: routingKeyHeader, Value: key}, {Name: exchangeHeader, Value: exchange}}
-}
-
-// restoreRoute gives a redriven message the exchange and routing key that it was first published
-// with, since handlers often tell the type of an event by them.
-func restoreRoute(msg *amqp.Delivery) {
-	if exchange, ok := msg.Headers[exchangeHeader].(string); ok && msg.Exchange == "" {
-		msg.Exchange = exchange
-		msg.RoutingKey, _ = msg.Headers[routingKeyHeader].(string)
-		delete(msg.Headers, exchangeHeader)
-		delete(msg.Headers, routingKeyHeader)
-	}
-}
-
-// routeBeforeDeath returns how a message was published before the broker dead-lettered it.
-func routeBeforeDeath(msg *amqp.Delivery) (exchange, key string) {
-	deaths, _ := msg.Headers[deathsHeader].([]any)
-	for _, entry := range deaths {
-		death, _ := entry.(amqp.Table)
-		queue, _ := death["queue"].(string)
-		keys, _ := death["routing-keys"].([]any)
-		if msg.Headers["x-first-death-queue"] == queue && len(keys) > 0 {
-			exchange, _ = death["exchange"].(string)
-			key, _ = keys[0].(string)
-		}
-	}
-	return exchange, key
 }

@@ -37,20 +37,11 @@ func DeclareQueue(conn *amqp.Connection, name string) error {
 }
 
 func declareQueues(conn *amqp.Connection, queue, deadLetters string) error {
-	ch, err := conn.Channel()
-	if err != nil {
-		return err
-	}
-	defer ch.Close()
-	_, err = ch.QueueDeclare(deadLetters, true, false, false, false, amqp.Table{
-		"x-queue-type":     "quorum",
-		"x-delivery-limit": unreachableLimit, // to look at a dead letter is a delivery too
-	})
-	if err != nil {
+	if err := declareQueue(conn, deadLetters, deadLetterQueueArgs()); err != nil {
 		return err
 	}
 	// These arguments can never change: RabbitMQ would refuse them for the queues that exist.
-	_, err = ch.QueueDeclare(queue, true, false, false, false, amqp.Table{
+	return declareQueue(conn, queue, amqp.Table{
 		"x-queue-type":              "quorum",
 		"x-delivery-limit":          unreachableLimit,
 		"x-dead-letter-exchange":    "",
@@ -58,6 +49,23 @@ func declareQueues(conn *amqp.Connection, queue, deadLetters string) error {
 		"x-dead-letter-strategy":    "at-least-once",
 		"x-overflow":                "reject-publish", // at-least-once requires it
 	})
+}
+
+func deadLetterQueueArgs() amqp.Table {
+	return amqp.Table{
+		"x-queue-type":     "quorum",
+		"x-delivery-limit": unreachableLimit, // to look at a dead letter is a delivery too
+	}
+}
+
+// declareQueue declares a durable queue. It uses a channel of its own, which a refusal closes.
+func declareQueue(conn *amqp.Connection, name string, args amqp.Table) error {
+	ch, err := conn.Channel()
+	if err != nil {
+		return err
+	}
+	defer ch.Close()
+	_, err = ch.QueueDeclare(name, true, false, false, false, args)
 	return err
 }
 

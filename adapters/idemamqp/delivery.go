@@ -14,38 +14,35 @@ import (
 type Delivery struct {
 	msg          amqp.Delivery
 	queue        string
-	id           func(*amqp.Delivery) string // nil: the MessageId
-	session      *session                    // nil: from NewDelivery
+	id           idFunc   // nil: the MessageId
+	session      *session // nil: from NewDelivery
 	redeliveries int
 	settlement   adapter.Settlement
 }
 
+var (
+	_ idem.Delivery           = (*Delivery)(nil)
+	_ idem.HeaderGetter       = (*Delivery)(nil)
+	_ idem.SystemNamer        = (*Delivery)(nil)
+	_ idem.Prefetcher         = (*Delivery)(nil)
+	_ idem.LastReporter       = (*Delivery)(nil)
+	_ idem.DeadLetterer       = (*Delivery)(nil)
+	_ idem.BrokerDeadLetterer = (*Delivery)(nil)
+	_ idem.WaitLimiter        = (*Delivery)(nil)
+	_ idem.RunListener        = (*Delivery)(nil)
+)
+
 // NewDelivery returns a delivery to test a handler with. Nobody is told how it is settled;
 // Settled returns that.
 func NewDelivery(queue string, msg amqp.Delivery) *Delivery {
-	d := &Delivery{msg: msg, queue: queue}
+	d := &Delivery{msg: msg, queue: queue, redeliveries: deliveryCount(&msg)}
 	d.msg.Acknowledger = native{d}
-	if count, ok := msg.Headers[deliveryCountHeader].(int64); ok && msg.Redelivered { // else a publisher has copied it
-		d.redeliveries = int(count)
-	}
 	return d
 }
 
 // Msg returns the message. Its own Ack, Nack and Reject may be called, but not with multiple:
 // that would settle messages that are still being handled.
 func (d *Delivery) Msg() *amqp.Delivery { return &d.msg }
-
-// Identity returns the id of the message, with the name of the queue as its destination.
-func (d *Delivery) Identity() (idem.Identity, error) {
-	if d.id == nil {
-		return idem.IDAt(d.msg.MessageId, d.queue), nil
-	}
-	id := d.id(&d.msg)
-	if d.redeliveries > 0 {
-		d.session.limit.identified(d, id)
-	}
-	return idem.IDAt(id, d.queue), nil
-}
 
 // Header returns a header of the message, or "" if there is no text under this name.
 func (d *Delivery) Header(name string) string {
@@ -69,6 +66,9 @@ func (d *Delivery) Requeue(_ context.Context, cause error) error {
 // Reject moves the message to the queue of [WithDeclare] or [WithDeadLetterQueue]; after an error
 // it is still unsettled. Without these options it goes to the queue's dead-letter exchange. If
 // there is none, the broker drops the message.
+//
+// While a resource alarm blocks publishing, Reject uses the dead-letter exchange if
+// [WithBrokerDeadLetters] or [WithDeclare] says that there is one.
 func (d *Delivery) Reject(ctx context.Context, cause error) error {
 	if !d.HasDeadLetters() {
 		return d.settle(idem.Reject, true)
@@ -77,7 +77,12 @@ func (d *Delivery) Reject(ctx context.Context, cause error) error {
 		if d.Lost() {
 			return amqp.ErrClosed
 		}
-		if err := d.session.consumer.publishDeadLetter(ctx, &d.msg, cause); err != nil {
+		c := d.session.consumer
+		switch err := c.publishDeadLetter(ctx, &d.msg, cause); {
+		case errors.Is(err, errBlocked) && c.brokerDeadLetters:
+			c.warnOfAlarm(err)
+			return d.session.settle(d, settlement{tag: d.msg.DeliveryTag, outcome: idem.Reject, failed: true})
+		case err != nil:
 			return err
 		}
 		return d.session.settle(d, settlement{tag: d.msg.DeliveryTag, outcome: idem.Ack})
@@ -116,6 +121,26 @@ func (d *Delivery) WaitContext() context.Context {
 // [WithDeliveryLimit].
 func (d *Delivery) Last() bool { return d.session != nil && d.session.limit.isNear(d.redeliveries) }
 
+// BrokerDeadLetters reports whether the queue dead-letters the message at its delivery limit, and
+// whether the next requeue exceeds that limit. See [WithBrokerDeadLetters].
+func (d *Delivery) BrokerDeadLetters() (enabled, onNextRequeue bool) {
+	if d.session == nil || !d.session.consumer.deadLettersAtLimit() {
+		return false, false
+	}
+	return true, d.session.limit.isReached(d.redeliveries)
+}
+
+// BeginRun is for the Receiver. It returns true.
+func (d *Delivery) BeginRun() bool { return true }
+
+// EndRun is for the Receiver. A message that is still unsettled after a run, and can't be
+// requeued, stops counting towards the default prefetch.
+func (d *Delivery) EndRun() {
+	if d.Last() && d.Settled() == idem.Unsettled {
+		d.session.credit.keep(&d.msg)
+	}
+}
+
 // HasDeadLetters reports whether Reject publishes to a dead-letter queue.
 func (d *Delivery) HasDeadLetters() bool {
 	return d.session != nil && d.session.consumer.deadLetterQueue != nil
@@ -126,7 +151,7 @@ func (d *Delivery) Prefetch() int {
 	if d.session == nil {
 		return 0
 	}
-	return d.session.consumer.prefetch
+	return d.session.credit.total()
 }
 
 // native takes the calls that are made through Msg.

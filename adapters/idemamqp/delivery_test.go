@@ -63,7 +63,9 @@ func TestIdentity(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, idem.IDAt("m", "orders"), id)
 
-	d.id = func(m *amqp.Delivery) string { return m.CorrelationId } // as WithID sets it
+	var cfg config
+	WithID(func(m *amqp.Delivery) string { return m.CorrelationId })(&cfg)
+	d.id = cfg.id
 	id, err = d.Identity()
 	require.NoError(t, err)
 	assert.Equal(t, idem.IDAt("c", "orders"), id)

@@ -1,6 +1,7 @@
 package idemamqp
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 
@@ -17,21 +18,38 @@ const (
 
 // checkEncodable returns an error for a message whose publishing would break the connection.
 func checkEncodable(msg *outgoing, frameSize int) error {
-	if err := checkShortString("the routing key", msg.key); err != nil {
-		return err
-	}
-	if err := checkShortString("the id", msg.MessageId); err != nil {
-		return err
-	}
-	for name := range msg.Headers {
-		if err := checkShortString("the header name", name); err != nil {
+	for _, field := range [...]struct{ what, value string }{
+		{"the exchange", msg.Exchange}, {"the routing key", msg.RoutingKey}, {"the id", msg.MessageId},
+		{"the ContentType", msg.ContentType}, {"the ContentEncoding", msg.ContentEncoding},
+		{"the CorrelationId", msg.CorrelationId}, {"the ReplyTo", msg.ReplyTo}, {"the Expiration", msg.Expiration},
+		{"the Type", msg.Type}, {"the UserId", msg.UserId}, {"the AppId", msg.AppId},
+	} {
+		if err := checkShortString(field.what, field.value); err != nil {
 			return err
 		}
 	}
-	if room := headerRoom(&msg.Publishing, frameSize); room < 0 {
+	if err := checkHeaderNames(msg.Headers); err != nil {
+		return err
+	}
+	if room := headerRoom(&msg.Publishing.Publishing, frameSize); room < 0 {
 		return fmt.Errorf("the headers and properties have %d bytes; the limit is %d (frame_max)", frameSize-room, frameSize)
 	}
 	return msg.Headers.Validate()
+}
+
+// checkHeaderNames checks the names in a table, and in the tables inside it.
+func checkHeaderNames(value any) (err error) {
+	switch v := value.(type) {
+	case amqp.Table:
+		for name, field := range v {
+			err = cmp.Or(err, checkShortString("the header name", name), checkHeaderNames(field))
+		}
+	case []any:
+		for _, element := range v {
+			err = cmp.Or(err, checkHeaderNames(element))
+		}
+	}
+	return err
 }
 
 func checkShortString(what, value string) error {

@@ -1,7 +1,8 @@
 // Package idemamqp consumes a RabbitMQ queue with an [idem.Receiver]: a message that comes
 // twice is handled once, one that fails is tried again, and a lost connection is replaced.
 //
-// [Run] consumes, [Redrive] moves dead letters back, and [NewPublisher] publishes for an outbox.
+// [Run] consumes, [NewDeadLetters] lists and redrives dead letters, and [NewPublisher] publishes
+// for an outbox.
 package idemamqp
 
 import (

@@ -34,9 +34,10 @@ type redelivery struct {
 
 // limitLog bounds the log lines about the limit, over all sessions of a Run.
 type limitLog struct {
-	log     func(level slog.Level, text string, args ...any)
-	near    backoff.Throttle
-	unknown sync.Once
+	log          func(level slog.Level, text string, args ...any)
+	deadLettered bool // the limit deletes nothing, so there is no need to warn of it
+	near         backoff.Throttle
+	unknown      sync.Once
 }
 
 func newDeliveryLimit(configured *int, brokerMajor int, report *limitLog) *deliveryLimit {
@@ -48,6 +49,15 @@ func newDeliveryLimit(configured *int, brokerMajor int, report *limitLog) *deliv
 		l.limit = defaultDeliveryLimit
 	}
 	return l
+}
+
+// deliveryCount returns how many earlier deliveries of msg a quorum queue has counted.
+func deliveryCount(msg *amqp.Delivery) int {
+	if !msg.Redelivered { // a publisher may have copied the header
+		return 0
+	}
+	count, _ := msg.Headers[deliveryCountHeader].(int64)
+	return int(count)
 }
 
 // majorVersion returns that of the broker, or 0 if it names none.
@@ -65,14 +75,17 @@ func (l *deliveryLimit) isNear(count int) bool {
 	return l.limit != NoDeliveryLimit && !disproved && 2*count >= l.limit
 }
 
+// isReached reports whether one more requeue exceeds the limit.
+func (l *deliveryLimit) isReached(count int) bool { return l.isNear(count) && count >= l.limit }
+
 func (l *deliveryLimit) arrived(d *Delivery) {
 	if d.redeliveries == 0 {
 		return
 	}
 	r := redelivery{d.msg.MessageId, d.redeliveries}
-	if l.isNear(r.count) && l.report.near.Allow(adapter.LogInterval) {
-		l.logError(r, "idemamqp: messages are nearing the queue's delivery limit, beyond which RabbitMQ dead-letters or deletes them; "+
-			"raise the limit, and pass it to WithDeliveryLimit")
+	if l.isNear(r.count) && !l.report.deadLettered && l.report.near.Allow(adapter.LogInterval) {
+		l.logError(r, "idemamqp: messages are nearing the queue's delivery limit, beyond which RabbitMQ dead-letters or deletes them",
+			"hint", "if the queue has a dead-letter exchange, pass WithBrokerDeadLetters; otherwise raise the limit, and pass it to WithDeliveryLimit")
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -83,7 +96,7 @@ func (l *deliveryLimit) arrived(d *Delivery) {
 func (l *deliveryLimit) identified(d *Delivery, id string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if _, ok := l.unsettled[d.msg.DeliveryTag]; ok && id != "" {
+	if _, ok := l.unsettled[d.msg.DeliveryTag]; ok {
 		l.unsettled[d.msg.DeliveryTag] = redelivery{id, d.redeliveries}
 	}
 }
@@ -123,17 +136,17 @@ func (l *deliveryLimit) closed() {
 func (l *deliveryLimit) requeued(r redelivery) {
 	const routine = 1 // a rolling deployment passes messages on this often
 	switch {
-	case l.isNear(r.count) && r.count >= l.limit:
+	case l.isReached(r.count):
 		l.logError(r, "idemamqp: a message has exceeded the queue's delivery limit: RabbitMQ dead-letters it, "+
 			"or deletes it if the queue has no dead-letter exchange")
-	case l.assumed && r.count > routine:
+	case l.assumed && r.count > routine && !l.report.deadLettered:
 		l.report.unknown.Do(func() {
 			l.logError(r, "idemamqp: a message keeps going back to a quorum queue whose delivery limit is unknown, "+
-				"so RabbitMQ may drop it; pass WithDeliveryLimit or WithDeclare")
+				"so RabbitMQ may drop it; pass WithDeliveryLimit, WithBrokerDeadLetters or WithDeclare")
 		})
 	}
 }
 
-func (l *deliveryLimit) logError(r redelivery, text string) {
-	l.report.log(slog.LevelError, text, "id", r.id, "redeliveries", r.count, "limit", l.limit, "assumed", l.assumed)
+func (l *deliveryLimit) logError(r redelivery, text string, args ...any) {
+	l.report.log(slog.LevelError, text, append(args, "id", r.id, "redeliveries", r.count, "limit", l.limit, "assumed", l.assumed)...)
 }

@@ -192,3 +192,54 @@ func TestTheAssumedLimit(t *testing.T) {
 	copied := amqp.Delivery{Headers: amqp.Table{deliveryCountHeader: int64(15)}}
 	assert.Zero(t, NewDelivery("orders", copied).redeliveries)
 }
+
+// declareLimited declares a quorum queue that dead-letters at a limit, and returns what Run needs
+// to know of it. Defaults are left to the broker, and to Run.
+func (q *queue) declareLimited(limit int, singleActive bool) []Option {
+	opts := []Option{WithBrokerDeadLetters()}
+	args := amqp.Table{
+		"x-queue-type": "quorum", "x-single-active-consumer": singleActive,
+		"x-dead-letter-exchange": "", "x-dead-letter-routing-key": q.dead,
+	}
+	if limit != defaultDeliveryLimit || majorVersion(q.conn) < 4 {
+		args["x-delivery-limit"] = limit
+		opts = append(opts, WithDeliveryLimit(limit))
+	}
+	q.declareWith(q.dead, nil)
+	q.declareWith(q.name, args)
+	return opts
+}
+
+func TestTheBrokerDeadLettersPoisonThatFillsThePrefetch(t *testing.T) {
+	t.Parallel()
+	for failure, hold := range map[error]time.Duration{errRequeue: 0, errHandler: 20 * time.Millisecond} {
+		q := newBareQueue(t)
+		opts := q.declareLimited(defaultDeliveryLimit, false)
+		b := q.poisoned(testPrefetch, always(failure))
+		b.HoldTimeout = hold
+		q.run(b.Receiver, dial, opts...)
+		q.until("good messages handled", b.has(b.handled, 2))
+		q.holds(q.dead, testPrefetch)
+		assert.False(t, b.log.has("WithBrokerDeadLetters"))
+	}
+}
+
+func TestAGroupGoesOnWhenTheBrokerHasDeadLetteredItsHead(t *testing.T) {
+	t.Parallel()
+	q := newBareQueue(t)
+	opts := q.declareLimited(3, true)
+	q.publish("poison")
+	q.publish(ids(60)...)
+	poisonRuns := 0
+	b, verify := q.inOrder(60, func(d *Delivery, run int) error {
+		if d.Msg().MessageId == "poison" {
+			poisonRuns = run
+			return errRequeue
+		}
+		assert.Equal(t, 4, poisonRuns)
+		return nil
+	})
+	q.run(b.Receiver, dial, opts...)
+	verify()
+	assert.Equal(t, "poison", q.take(q.dead, 1)[0].MessageId)
+}

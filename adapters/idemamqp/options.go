@@ -1,8 +1,12 @@
 package idemamqp
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 
+	"github.com/idem-go/idem/idemid"
+	"github.com/idem-go/idem/internal/idreader"
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
@@ -20,16 +24,41 @@ const NoDeliveryLimit = -1
 // WithPrefetch sets how many messages the broker may deliver before the first of them is
 // settled. Messages that back off, or wait for a duplicate or their group, count too. The default
 // is 10 for each worker, up to what the Receiver may hold. Receiver.MaxUnsettled, if set, caps n.
-func WithPrefetch(n int) Option { return func(c *config) { c.prefetch = n } }
+//
+// Only the default grows when failing messages near the delivery limit fill it.
+func WithPrefetch(n int) Option { return func(c *config) { c.prefetch, c.fixedPrefetch = n, true } }
 
 // WithID sets the function that returns the id of a message. The default is its MessageId.
 // The id must be the same each time the message comes; "" means that there is none.
-func WithID(id func(*amqp.Delivery) string) Option { return func(c *config) { c.id = id } }
+func WithID(id func(*amqp.Delivery) string) Option {
+	return func(c *config) {
+		c.id = nil
+		if id != nil {
+			c.id = func(d *Delivery) (string, error) { return id(&d.msg), nil }
+		}
+	}
+}
+
+// WithIDFrom reads the id that another producer has given a message, as [idemid.CloudEvents] does.
+// A message without one has its MessageId, and Run warns once. It replaces [WithID].
+//
+// read sees binary and integer headers as text, and ContentType as the header content-type.
+func WithIDFrom(read idemid.Func) Option {
+	return func(c *config) {
+		if read == nil {
+			c.err = errors.New("idemamqp.WithIDFrom: the function is nil")
+		}
+		reader := idreader.New(read)
+		c.id = func(d *Delivery) (string, error) {
+			return reader.ID(d.idMessage(), func() string { return d.msg.MessageId }, d.session.consumer.logger, d.queue)
+		}
+	}
+}
 
 // WithDeclare makes Run declare its queue on each connection, as [DeclareQueue] does. It changes the
 // defaults of two options: [WithDeadLetterQueue] to the queue's name with ".dead", and
-// [WithDeliveryLimit] to [NoDeliveryLimit].
-func WithDeclare() Option { return func(c *config) { c.declare = true } }
+// [WithDeliveryLimit] to [NoDeliveryLimit]. It implies [WithBrokerDeadLetters].
+func WithDeclare() Option { return func(c *config) { c.declare, c.brokerDeadLetters = true, true } }
 
 // WithDeadLetterQueue makes Reject publish the message to a queue, with the headers idem-origin
 // and idem-error, and ack it once the broker has confirmed that. The queue must exist, unless
@@ -43,17 +72,29 @@ func WithDeadLetterQueue(name string) Option { return func(c *config) { c.deadLe
 // on, and none before.
 //
 // A message that has used up half of the limit is logged at Error, and the Receiver keeps it
-// instead of requeuing it.
+// instead of requeuing it, unless [WithBrokerDeadLetters] is given.
 func WithDeliveryLimit(n int) Option { return func(c *config) { c.deliveryLimit = &n } }
 
+// WithBrokerDeadLetters tells Run that its queue has a dead-letter exchange, which a client can't
+// ask for. Failing messages are then requeued until the broker dead-letters them at the delivery
+// limit, also within a group. Only transient failures are still retried in memory.
+//
+// If the queue has no dead-letter exchange, RabbitMQ deletes those messages. If its limit isn't
+// the default, also pass [WithDeliveryLimit], so that a group doesn't wait for a dead letter.
+func WithBrokerDeadLetters() Option { return func(c *config) { c.brokerDeadLetters = true } }
+
 type config struct {
-	queue           string
-	prefetch        int
-	id              func(*amqp.Delivery) string // nil: the MessageId
-	declare         bool
-	deadLetterQueue *string // nil: the queue's dead-letter exchange
-	deliveryLimit   *int    // nil: unknown
-	ordered         bool    // the Receiver handles messages in order
+	queue             string
+	prefetch          int
+	fixedPrefetch     bool
+	maxCredit         int    // what the prefetch may grow to
+	id                idFunc // nil: the MessageId
+	declare           bool
+	deadLetterQueue   *string // nil: the queue's dead-letter exchange
+	deliveryLimit     *int    // nil: unknown
+	brokerDeadLetters bool
+	ordered           bool  // the Receiver handles messages in order
+	err               error // of an option
 }
 
 func newConfig(queue string, receiver *Receiver, workers int, opts []Option) (config, error) {
@@ -72,13 +113,22 @@ func newConfig(queue string, receiver *Receiver, workers int, opts []Option) (co
 	if c.declare && c.deliveryLimit == nil {
 		WithDeliveryLimit(NoDeliveryLimit)(&c)
 	}
-	if err := c.validate(); err != nil {
+	if err := cmp.Or(c.err, c.validate()); err != nil {
 		return config{}, err
 	}
 	if receiver.MaxUnsettled > 0 {
 		c.prefetch = min(c.prefetch, unsettled)
 	}
+	c.maxCredit = min(unsettled, maxPrefetch)
+	if c.fixedPrefetch || c.brokerDeadLetters || receiver.Group != nil { // two consumers would get a group out of order
+		c.maxCredit = c.prefetch
+	}
 	return c, nil
+}
+
+// deadLettersAtLimit reports whether requeues take a message to the dead-letter exchange in the end.
+func (c *config) deadLettersAtLimit() bool {
+	return c.brokerDeadLetters && (c.deliveryLimit == nil || *c.deliveryLimit != NoDeliveryLimit)
 }
 
 func (c *config) validate() error {

@@ -5,9 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"sync"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/adapter"
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
@@ -19,7 +22,15 @@ const publishBatch = 1000
 
 // Publisher is an [idemoutbox.Publisher] for one exchange. It is safe for concurrent use.
 type Publisher struct {
-	sender *sender
+	sender   *sender
+	exchange string
+	hook     *adapter.Hook[Publishing] // a pointer, so that the type stays comparable
+}
+
+// Publishing is a message and its route, as the hook of a [Publisher] sees them.
+type Publishing struct {
+	amqp.Publishing
+	Exchange, RoutingKey string
 }
 
 // PublisherOption changes how a [Publisher] publishes.
@@ -33,15 +44,27 @@ func AllowUnroutable() PublisherOption { return func(p *Publisher) { p.sender.ma
 // is the name of a queue. It calls dial at the first Publish and after a lost connection. dial must
 // return a new connection, which the publisher closes.
 func NewPublisher(dial func() (*amqp.Connection, error), exchange string, opts ...PublisherOption) *Publisher {
-	p := &Publisher{sender: newSender(dial, exchange, publishBatch)}
+	p := &Publisher{sender: newSender(dial, publishBatch), exchange: exchange, hook: new(adapter.Hook[Publishing])}
 	for _, opt := range opts {
 		opt(p)
 	}
 	return p
 }
 
+// WithHook sets a function that edits each message before it is sent, and returns p. Call it
+// before the first Publish.
+//
+// The hook may change properties, headers, exchange and routing key. It replaces the body instead
+// of editing it in place. It runs for each attempt, and may run concurrently. An error or a panic
+// fails that message alone, which the relay retries unless the error is [idemoutbox.Permanent].
+func (p *Publisher) WithHook(hook func(ctx context.Context, m idemoutbox.Message, out *Publishing) error) *Publisher {
+	*p.hook = hook
+	return p
+}
+
 // Publish sends persistent messages, and returns nil for each that the broker has confirmed. Topic
 // is the routing key, ID the MessageId, and Key travels in the header [idemoutbox.KeyHeader].
+// The header content-type, in any letter case, also sets the property ContentType.
 //
 // An error is permanent if the message itself is refused: it is too large, or has a header that
 // RabbitMQ doesn't take. [ErrUnroutable] is not permanent, since the consumer may not have declared
@@ -52,26 +75,50 @@ func (p *Publisher) Publish(ctx context.Context, msgs []idemoutbox.Message) []er
 	}
 	batch := make([]*outgoing, len(msgs))
 	for i, msg := range msgs {
-		batch[i] = fromOutbox(msg)
+		batch[i] = &outgoing{Publishing: fromOutbox(msg, p.exchange)}
+		batch[i].err = p.hook.Call(ctx, msg, &batch[i].Publishing)
 	}
-	p.sender.send(ctx, batch...)
+	p.sendByExchange(ctx, batch)
 	errs := make([]error, len(msgs))
 	for i, msg := range batch {
 		if msg.err != nil {
-			errs[i] = fmt.Errorf("idemamqp: publishing to the exchange %q: %w", p.sender.exchange, msg.err)
+			errs[i] = fmt.Errorf("idemamqp: publishing to the exchange %q: %w", msg.Exchange, msg.err)
 		}
 	}
 	return errs
+}
+
+// sendByExchange sends the messages that haven't failed. Each exchange gets a channel of its own,
+// since the broker closes the channel over an exchange that is missing or forbidden.
+func (p *Publisher) sendByExchange(ctx context.Context, batch []*outgoing) {
+	byExchange := make(map[string][]*outgoing)
+	for _, msg := range batch {
+		if msg.err == nil {
+			byExchange[msg.Exchange] = append(byExchange[msg.Exchange], msg)
+		}
+	}
+	var others sync.WaitGroup
+	for exchange, msgs := range byExchange {
+		if exchange != p.exchange {
+			others.Add(1)
+			go func() {
+				defer others.Done()
+				p.sender.send(ctx, msgs...)
+			}()
+		}
+	}
+	p.sender.send(ctx, byExchange[p.exchange]...)
+	others.Wait()
 }
 
 func (p *Publisher) validate() error {
 	if p.sender.dial == nil {
 		return errors.New("dial is nil")
 	}
-	return checkShortString("the exchange", p.sender.exchange)
+	return checkShortString("the exchange", p.exchange)
 }
 
-func fromOutbox(msg idemoutbox.Message) *outgoing {
+func fromOutbox(msg idemoutbox.Message, exchange string) Publishing {
 	headers := make(amqp.Table, len(msg.Headers)+1)
 	for name, value := range msg.Headers {
 		headers[name] = value
@@ -79,10 +126,21 @@ func fromOutbox(msg idemoutbox.Message) *outgoing {
 	if msg.Key != "" {
 		headers[idemoutbox.KeyHeader] = msg.Key
 	}
-	return &outgoing{
-		key:        msg.Topic,
-		Publishing: amqp.Publishing{MessageId: msg.ID, Headers: headers, Body: msg.Body, DeliveryMode: amqp.Persistent},
+	return Publishing{Exchange: exchange, RoutingKey: msg.Topic, Publishing: amqp.Publishing{
+		MessageId: msg.ID, ContentType: contentType(msg.Headers), Headers: headers, Body: msg.Body, DeliveryMode: amqp.Persistent,
+	}}
+}
+
+// contentType returns the header content-type, if it fits into the property. Of several spellings
+// it always takes the same, and prefers lower case.
+func contentType(headers map[string]string) (value string) {
+	spelling := ""
+	for name, text := range headers {
+		if strings.EqualFold(name, contentTypeHeader) && name > spelling && len(text) <= maxShortString {
+			spelling, value = name, text
+		}
 	}
+	return value
 }
 
 // Close closes the connection. Calls of Publish that are under way or come later fail.

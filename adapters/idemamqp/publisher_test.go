@@ -28,6 +28,18 @@ func outboxMessages(topic string, n int) (msgs []idemoutbox.Message) {
 	return msgs
 }
 
+// receive returns the next message as a consumer sees it.
+func (q *queue) receive(context.Context) (idemoutbox.Message, error) {
+	d := NewDelivery(q.name, q.take(q.name, 1)[0])
+	assert.Equal(q, amqp.Persistent, d.Msg().DeliveryMode)
+	headers := make(map[string]string)
+	for name := range d.Msg().Headers {
+		headers[name] = d.Header(name)
+	}
+	id, err := d.Identity()
+	return idemoutbox.Message{ID: id.ID, Key: d.Header(idemoutbox.KeyHeader), Headers: headers, Body: d.Msg().Body}, err
+}
+
 func TestPublisher(t *testing.T) {
 	t.Parallel()
 	idemtest.TestPublisher(t, func(t *testing.T) idemtest.PublisherSetup {
@@ -36,16 +48,7 @@ func TestPublisher(t *testing.T) {
 		return idemtest.PublisherSetup{
 			Publisher: newTestPublisher(t, dial, ""),
 			Topic:     q.name,
-			Receive: func(context.Context) (idemoutbox.Message, error) {
-				d := NewDelivery(q.name, q.take(q.name, 1)[0])
-				assert.Equal(t, amqp.Persistent, d.Msg().DeliveryMode)
-				headers := make(map[string]string)
-				for name := range d.Msg().Headers {
-					headers[name] = d.Header(name)
-				}
-				id, err := d.Identity()
-				return idemoutbox.Message{ID: id.ID, Key: d.Header(idemoutbox.KeyHeader), Headers: headers, Body: d.Msg().Body}, err
-			},
+			Receive:   q.receive,
 			Refused: func(m idemoutbox.Message) idemoutbox.Message {
 				m.Headers = map[string]string{"CC": "must be an array"}
 				return m
@@ -143,4 +146,74 @@ func TestLateConfirmsDoNotCountForTheNextBatch(t *testing.T) {
 	require.ErrorIs(t, p.Publish(ctx, outboxMessages(q.name, 1))[0], context.DeadlineExceeded)
 	proxy.Restore()
 	require.ErrorIs(t, p.Publish(t.Context(), outboxMessages(q.dead, 1))[0], ErrUnroutable)
+}
+
+func TestFullDestination(t *testing.T) {
+	t.Parallel()
+	q := newQueueWith(t, fullQueue())
+	setup := idemtest.PublisherSetup{Publisher: newTestPublisher(t, dial, ""), Topic: q.name, Receive: q.receive}
+	idemtest.TestFullDestination(t, setup, func() {
+		q.remove(q.name)
+		q.declareWith(q.name, nil)
+	})
+}
+
+func TestPublishHook(t *testing.T) {
+	t.Parallel()
+	q := newQueueWith(t, nil)
+	idemtest.TestPublishHook(t, func(hook func(context.Context, idemoutbox.Message, *Publishing) error) idemtest.PublisherSetup {
+		return idemtest.PublisherSetup{Publisher: newTestPublisher(t, dial, "").WithHook(hook), Topic: q.name, Receive: q.receive}
+	}, func(out *Publishing, name, value string) { out.Headers[name] = value })
+}
+
+func TestTheHeaderContentTypeSetsTheProperty(t *testing.T) {
+	t.Parallel()
+	q := newQueueWith(t, nil)
+	p := newTestPublisher(t, dial, "")
+	for want, headers := range map[string]map[string]string{
+		"text/xml":   {"CONTENT-type": "text/xml"},
+		"text/plain": {"Content-Type": "text/html", "content-type": "text/plain"},
+		"":           {"content-type": strings.Repeat("x", 256)},
+	} {
+		require.NoError(t, p.Publish(t.Context(), []idemoutbox.Message{{Topic: q.name, Headers: headers}})[0])
+		msg := q.take(q.name, 1)[0]
+		assert.Equal(t, want, msg.ContentType)
+		assert.Len(t, msg.Headers, len(headers))
+	}
+}
+
+func TestAHookRoutesAndItsMistakesFailOneMessage(t *testing.T) {
+	t.Parallel()
+	q := newQueueWith(t, nil)
+	require.NoError(t, q.QueueBind(q.name, q.name+".paid", "amq.direct", false, nil))
+	long := strings.Repeat("x", 256)
+	for text, test := range map[string]struct {
+		edit      func(*Publishing)
+		permanent bool
+	}{
+		"NOT_FOUND - no exchange": {edit: func(out *Publishing) { out.Exchange = q.dead }},
+		ErrUnroutable.Error():     {edit: func(out *Publishing) { out.Exchange = "" }},
+		"the exchange that":       {func(out *Publishing) { out.Exchange = long }, true},
+		"the Type that":           {func(out *Publishing) { out.Type = long }, true},
+		"the header name that":    {func(out *Publishing) { out.Headers["a"] = []any{amqp.Table{long: "1"}} }, true},
+		"not supported":           {func(out *Publishing) { out.Headers["a"] = struct{}{} }, true},
+		"invalid expiration":      {func(out *Publishing) { out.Expiration = "soon" }, true},
+		"user_id property":        {func(out *Publishing) { out.UserId = "another" }, true},
+	} {
+		p := newTestPublisher(t, dial, "").WithHook(func(_ context.Context, m idemoutbox.Message, out *Publishing) error {
+			out.Exchange, out.RoutingKey, out.Type = "amq.direct", m.Topic+".paid", "OrderPaid"
+			if m.ID == "m000" {
+				test.edit(out)
+			}
+			return nil
+		})
+		errs := p.Publish(t.Context(), outboxMessages(q.name, 4))
+		require.ErrorContains(t, errs[0], text)
+		assert.Equal(t, test.permanent, idemoutbox.IsPermanent(errs[0]), text)
+		require.NoError(t, errors.Join(errs[1:]...), text)
+		for _, msg := range q.take(q.name, 3) {
+			assert.Equal(t, []string{"amq.direct", "OrderPaid"}, []string{msg.Exchange, msg.Type})
+		}
+		q.empty()
+	}
 }

@@ -1,12 +1,11 @@
 package idemamqp
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
-	"sync/atomic"
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/internal/adapter"
@@ -20,8 +19,7 @@ var errSenderClosed = errors.New("the publisher is closed")
 
 // outgoing is a message to publish, and its result.
 type outgoing struct {
-	amqp.Publishing
-	key   string           // the routing key
+	Publishing
 	notes []adapter.Header // more headers, which are added as far as they fit
 	err   error            // after send: nil if the broker has confirmed the message
 }
@@ -31,9 +29,9 @@ type outgoing struct {
 // use it.
 type sender struct {
 	dial      dialer
-	exchange  string
 	mandatory bool
-	maxBatch  int // how many messages are written before their confirms are awaited
+	failFast  bool // an alarm ends the wait for confirms, though the messages may still arrive
+	maxBatch  int  // how many messages are written before their confirms are awaited
 
 	life    context.Context // ends with close
 	end     context.CancelFunc
@@ -41,9 +39,9 @@ type sender struct {
 	current chan *sendConn // holds the connection, or nil; empty while somebody dials
 }
 
-func newSender(dial dialer, exchange string, maxBatch int) *sender {
+func newSender(dial dialer, maxBatch int) *sender {
 	s := &sender{
-		dial: dial, exchange: exchange, mandatory: true, maxBatch: maxBatch,
+		dial: dial, mandatory: true, maxBatch: maxBatch,
 		batches: make(chan struct{}, maxSendChannels),
 		current: make(chan *sendConn, 1),
 	}
@@ -52,7 +50,7 @@ func newSender(dial dialer, exchange string, maxBatch int) *sender {
 	return s
 }
 
-// send publishes the messages, and sets the result of each.
+// send publishes messages to one exchange, and sets the result of each.
 func (s *sender) send(ctx context.Context, msgs ...*outgoing) {
 	if s.life.Err() != nil {
 		failAll(msgs, errSenderClosed)
@@ -96,12 +94,31 @@ func (s *sender) sendBatch(ctx context.Context, batch []*outgoing) {
 			valid = append(valid, msg)
 		}
 	}
+	if s.failFast {
+		s.publishUntilBlocked(ctx, conn, valid)
+	} else {
+		s.publish(ctx, conn, valid)
+	}
+}
+
+func (s *sender) publishUntilBlocked(ctx context.Context, conn *sendConn, batch []*outgoing) {
+	ctx, cancel := conn.untilBlocked(ctx)
+	defer cancel()
+	s.publish(ctx, conn, batch)
+	for _, msg := range batch {
+		if msg.err != nil {
+			msg.err = cmp.Or(conn.blocked(), msg.err)
+		}
+	}
+}
+
+func (s *sender) publish(ctx context.Context, conn *sendConn, batch []*outgoing) {
 	ch, err := conn.acquireChannel(ctx, s.maxBatch)
 	if err != nil {
-		failAll(valid, err)
+		failAll(batch, err)
 		return
 	}
-	if ch.publish(ctx, s.exchange, s.mandatory, valid) {
+	if ch.publish(ctx, s.mandatory, batch) {
 		conn.idle <- ch
 	} else {
 		ch.discard()
@@ -137,7 +154,7 @@ func (msg *outgoing) addNotes(frameSize int) {
 	if len(msg.notes) == 0 {
 		return
 	}
-	for _, h := range adapter.Fit(headerRoom(&msg.Publishing, frameSize)-reserve, headerOverhead, msg.notes...) {
+	for _, h := range adapter.Fit(headerRoom(&msg.Publishing.Publishing, frameSize)-reserve, headerOverhead, msg.notes...) {
 		msg.Headers[h.Name] = h.Value
 	}
 	msg.notes = nil
@@ -175,37 +192,4 @@ func (s *sender) close() error {
 		return nil
 	}
 	return closeConnection(conn.Connection)
-}
-
-// sendConn is a connection of a sender.
-type sendConn struct {
-	*amqp.Connection
-	idle     chan *confirmChannel
-	blocking atomic.Pointer[amqp.Blocking] // the broker's latest notice
-}
-
-func newSendConn(conn *amqp.Connection) *sendConn {
-	c := &sendConn{Connection: conn, idle: make(chan *confirmChannel, maxSendChannels)}
-	notices := conn.NotifyBlocked(make(chan amqp.Blocking, 1))
-	go func() {
-		for notice := range notices {
-			c.blocking.Store(&notice)
-		}
-	}()
-	return c
-}
-
-// acquireChannel fails while the connection is blocked: each retry would pile up in the socket,
-// and arrive as a duplicate later.
-func (c *sendConn) acquireChannel(ctx context.Context, maxBatch int) (*confirmChannel, error) {
-	if notice := c.blocking.Load(); notice != nil && notice.Active {
-		return nil, fmt.Errorf("the broker blocks publishers: %s", notice.Reason)
-	}
-	select {
-	case ch := <-c.idle:
-		return ch, nil
-	default:
-		open := func() (*confirmChannel, error) { return openConfirmChannel(c.Connection, maxBatch) }
-		return adapter.Open(ctx, open, (*confirmChannel).discard)
-	}
 }

@@ -20,12 +20,13 @@ type session struct {
 	channel  *amqp.Channel
 	settler  *settler
 	limit    *deliveryLimit
+	credit   *credit
 
 	// From the client, for watch.
 	msgs          <-chan amqp.Delivery
 	connClosed    chan *amqp.Error
 	channelClosed chan *amqp.Error
-	cancelled     chan string // has a value if the broker has cancelled the consumer
+	cancelled     chan string // has a value if the broker has cancelled a consumer
 
 	deliveries chan *Delivery  // from watch, for next
 	life       context.Context // ends, with the reason, when the deliveries are lost
@@ -40,10 +41,11 @@ func newSession(c *consumer, conn *amqp.Connection) *session {
 		consumer:   c,
 		conn:       conn,
 		limit:      newDeliveryLimit(c.deliveryLimit, majorVersion(conn), &c.limitLog),
-		deliveries: make(chan *Delivery, c.prefetch),
+		deliveries: make(chan *Delivery, c.maxCredit),
 		closing:    make(chan struct{}),
 		watched:    make(chan struct{}),
 	}
+	s.credit = newCredit(s)
 	s.life, s.end = context.WithCancelCause(context.Background())
 	return s
 }
@@ -56,12 +58,17 @@ func (s *session) subscribe() (err error) {
 	s.settler = newSettler(s.channel)
 	s.connClosed = s.conn.NotifyClose(make(chan *amqp.Error, 1))
 	s.channelClosed = s.channel.NotifyClose(make(chan *amqp.Error, 1))
-	s.cancelled = s.channel.NotifyCancel(make(chan string, 1))
-	if err := s.channel.Qos(s.consumer.prefetch, 0, false); err != nil {
-		return err
-	}
-	s.msgs, err = s.channel.Consume(s.consumer.queue, consumerTag, false, false, false, false, nil)
+	maxConsumers := s.consumer.maxCredit/s.consumer.prefetch + 1
+	s.cancelled = s.channel.NotifyCancel(make(chan string, maxConsumers))
+	s.msgs, err = s.consume(consumerTag, s.consumer.prefetch)
 	return err
+}
+
+func (s *session) consume(tag string, prefetch int) (<-chan amqp.Delivery, error) {
+	if err := s.channel.Qos(prefetch, 0, false); err != nil {
+		return nil, err
+	}
+	return s.channel.Consume(s.consumer.queue, tag, false, false, false, false, nil)
 }
 
 // watch sees each message and the end of the session as they come. next can't do that, since it
@@ -90,8 +97,18 @@ func (s *session) read() error {
 		case reason := <-s.connClosed: // while a write is blocked, the client doesn't close msgs
 			return orClosed(reason)
 		case <-s.life.Done():
-			return amqp.ErrClosed
+			return context.Cause(s.life)
 		}
+	}
+}
+
+// readExtra takes the messages of a consumer that credit has added.
+func (s *session) readExtra(msgs <-chan amqp.Delivery) {
+	for msg := range msgs {
+		s.accept(msg)
+	}
+	if len(s.cancelled) > 0 {
+		s.end(errCancelled)
 	}
 }
 
@@ -124,9 +141,10 @@ func (s *session) accept(msg amqp.Delivery) {
 	d := NewDelivery(c.queue, msg)
 	d.id, d.session = c.id, s
 	s.limit.arrived(d)
-	if len(s.deliveries) < cap(s.deliveries) { // also while closing, for the delivery limit's log
-		s.deliveries <- d
+	select {
+	case s.deliveries <- d: // also while closing, for the delivery limit's log
 		return
+	default:
 	}
 	select {
 	case s.deliveries <- d: // only a stream delivers more than the prefetch
@@ -161,6 +179,9 @@ func (s *session) settle(d *Delivery, x settlement) error {
 	}
 	s.settler.add(x)
 	s.limit.settled(d, x.outcome)
+	if d.Last() {
+		s.credit.settled(&d.msg)
+	}
 	return nil
 }
 

@@ -43,10 +43,14 @@ func (s *session) close() {
 //
 // Where order matters, the consumer must stay: with x-single-active-consumer, which a client can't
 // see, its successor would get later messages before ours are requeued.
-func (s *session) flush() (err error) {
+func (s *session) flush() error {
 	settled := s.settler.stop()
+	grown, err := s.credit.stop()
+	if err != nil {
+		return err
+	}
 	switch {
-	case !s.consumer.ordered || s.isLost():
+	case !s.consumer.ordered || grown || s.isLost():
 		err = s.channel.Cancel(consumerTag, false)
 	case settled > 0 && !s.awaitRefill(settled):
 		err = s.cancelStandIn()

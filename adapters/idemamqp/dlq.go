@@ -1,0 +1,110 @@
+package idemamqp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemdlq"
+	amqp "github.com/rabbitmq/amqp091-go"
+)
+
+// DeadLetters lists and redrives a queue of dead letters, whether idem or the broker has put them
+// there. Calls that run at the same time don't see the dead letters that the other has taken.
+//
+// RabbitMQ shows a message only by delivering it, and a quorum queue drops a message at its delivery
+// limit. So List, and Redrive by id or origin, return [idemdlq.ErrRefused] unless the queue comes
+// from [DeclareQueue], is a durable classic queue without arguments, or [AssumeNoDeliveryLimit] is
+// given. A client can't see policies: don't let one set a delivery limit on the queue.
+type DeadLetters struct {
+	dial      dialer
+	from, to  string
+	unlimited bool // by the user's word
+}
+
+var _ idemdlq.Queue = (*DeadLetters)(nil)
+
+// DeadLettersOption changes how [DeadLetters] treats its queue.
+type DeadLettersOption func(*DeadLetters)
+
+// AssumeNoDeliveryLimit tells [DeadLetters] that its queue has no delivery limit. If it does have
+// one, each List uses up a delivery, and RabbitMQ deletes the dead letters in the end.
+func AssumeNoDeliveryLimit() DeadLettersOption { return func(q *DeadLetters) { q.unlimited = true } }
+
+// NewDeadLetters returns the dead letters in the queue from. Redrive moves them to the queue to,
+// which may be "" for List. Each call opens its connections with dial, and closes them.
+func NewDeadLetters(dial func() (*amqp.Connection, error), from, to string, opts ...DeadLettersOption) *DeadLetters {
+	q := &DeadLetters{dial: dial, from: from, to: to}
+	for _, opt := range opts {
+		opt(q)
+	}
+	return q
+}
+
+// List yields the dead letters that the filter selects. They stay unacked until the loop ends.
+//
+// A letter's ID is its MessageId, or a hash of its content if it has none. Only the broker's own
+// dead letters have a Time, and their Error is the broker's reason, such as "delivery_limit".
+func (q *DeadLetters) List(ctx context.Context, filter idemdlq.Filter) iter.Seq2[idemdlq.Letter, error] {
+	return func(yield func(idemdlq.Letter, error) bool) {
+		if err := q.list(ctx, filter, yield); err != nil {
+			yield(idemdlq.Letter{}, fmt.Errorf("idemamqp: listing %q: %w", q.from, err))
+		}
+	}
+}
+
+func (q *DeadLetters) list(ctx context.Context, filter idemdlq.Filter, yield func(idemdlq.Letter, error) bool) error {
+	source, err := q.openScan(ctx, filter)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = source.close(ctx) }() // nothing was acked, so an error changes nothing
+	if err := source.checkUnlimited(ctx); err != nil {
+		return err
+	}
+	for {
+		letter, err := source.next(ctx)
+		switch {
+		case errors.Is(err, errEndOfScan):
+			return nil
+		case err != nil:
+			return err
+		case !yield(letter.Letter, nil):
+			return nil
+		}
+	}
+}
+
+// Redrive moves the dead letters that the filter selects, and calls progress, unless it is nil,
+// for each. It takes at most as many as there were at its start, so it ends even if they fail again.
+//
+// A dead letter is removed only after the broker has confirmed the new message. So an error loses
+// nothing, but some messages may then be in both queues.
+//
+// A message keeps its id, body and headers, except those that describe its death. It reaches no
+// other queue, but [Run] shows it with its original exchange and routing key.
+func (q *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
+	if err := checkQueuePair(q.to, q.from); err != nil {
+		return 0, fmt.Errorf("%w: idemamqp.Redrive: %w", idem.ErrInvalidOption, err)
+	}
+	r := &redrive{DeadLetters: q, progress: progress}
+	if err := r.run(ctx, filter); err != nil {
+		return r.moved, fmt.Errorf("idemamqp: redriving %q to %q: %w", q.from, q.to, err)
+	}
+	return r.moved, nil
+}
+
+// Redrive moves all dead letters of the queue from to the queue to, and returns how many it has
+// moved. See [DeadLetters.Redrive].
+func Redrive(ctx context.Context, dial func() (*amqp.Connection, error), from, to string) (moved int, err error) {
+	return NewDeadLetters(dial, from, to).Redrive(ctx, idemdlq.Filter{}, nil)
+}
+
+func (q *DeadLetters) validate() error {
+	if q.dial == nil || q.from == "" {
+		return fmt.Errorf("needs dial and the name of the dead-letter queue, which is %q", q.from)
+	}
+	return checkShortString("the dead-letter queue", q.from)
+}

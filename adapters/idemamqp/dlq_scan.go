@@ -1,0 +1,180 @@
+package idemamqp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/adapter"
+	amqp "github.com/rabbitmq/amqp091-go"
+)
+
+var errEndOfScan = errors.New("no more dead letters")
+
+// scan is one pass through a dead-letter queue. What it takes stays unacked, so that it comes only
+// once, and goes back in order when the scan is closed.
+type scan struct {
+	queue   *DeadLetters
+	filter  idemdlq.Filter
+	conn    *amqp.Connection
+	channel *amqp.Channel
+
+	left        int // how many more may be taken
+	selected    int
+	unacked     map[uint64]bool // by delivery tag
+	redelivered bool            // the latest message was
+	unlimited   bool            // the queue is known to have no delivery limit
+}
+
+func (q *DeadLetters) openScan(ctx context.Context, filter idemdlq.Filter) (*scan, error) {
+	if err := q.validate(); err != nil {
+		return nil, fmt.Errorf("%w: %w", idem.ErrInvalidOption, err)
+	}
+	if err := filter.Validate(); err != nil {
+		return nil, err
+	}
+	conn, err := q.dial.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s := &scan{queue: q, filter: filter, conn: conn, unacked: make(map[uint64]bool), unlimited: q.unlimited}
+	if err := adapter.Call(ctx, s.open); err != nil {
+		_ = closeConnection(conn) // err tells more
+		return nil, err
+	}
+	return s, nil
+}
+
+func (s *scan) open() error {
+	state, err := inspectQueue(s.conn, s.queue.from)
+	if err != nil {
+		return err
+	}
+	s.left = state.Messages
+	s.channel, err = s.conn.Channel()
+	return err
+}
+
+// checkUnlimited returns nil if messages can go back to the queue any number of times. A client
+// can't read a queue's arguments, but declaring the queue again succeeds only with the same ones.
+func (s *scan) checkUnlimited(ctx context.Context) (err error) {
+	if s.unlimited {
+		return nil
+	}
+	for _, args := range []amqp.Table{deadLetterQueueArgs(), {"x-queue-type": "classic"}} {
+		err = adapter.Call(ctx, func() error { return declareQueue(s.conn, s.queue.from, args) })
+		if code := replyCode(err); code != amqp.PreconditionFailed && code != amqp.AccessRefused {
+			s.unlimited = err == nil
+			return err
+		}
+	}
+	return fmt.Errorf("%w: looking at a dead letter counts as a delivery, and the queue may have a delivery limit; "+
+		"if it has none, pass AssumeNoDeliveryLimit: %w", idemdlq.ErrRefused, err)
+}
+
+// next returns the next dead letter that the filter selects, or errEndOfScan.
+func (s *scan) next(ctx context.Context) (*deadLetter, error) {
+	for !s.filter.LimitReached(s.selected) {
+		letter, err := s.take(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if s.filter.Match(letter.Letter) {
+			s.selected++
+			return letter, nil
+		}
+	}
+	return nil, errEndOfScan
+}
+
+func (s *scan) take(ctx context.Context) (*deadLetter, error) {
+	if s.left == 0 {
+		return nil, errEndOfScan
+	}
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	letter, err := adapter.Open(ctx, s.get, func(*deadLetter) {})
+	if err != nil {
+		return nil, err
+	}
+	s.left--
+	s.unacked[letter.msg.DeliveryTag], s.redelivered = true, letter.msg.Redelivered
+	return letter, nil
+}
+
+// get takes one message. A consumer would also prefetch those that have failed again.
+func (s *scan) get() (*deadLetter, error) {
+	msg, ok, err := s.channel.Get(s.queue.from, false)
+	switch {
+	case err != nil:
+		return nil, err
+	case !ok: // somebody else has taken the rest
+		return nil, errEndOfScan
+	}
+	return newDeadLetter(&msg), nil
+}
+
+func (s *scan) remove(letter *deadLetter) error {
+	delete(s.unacked, letter.msg.DeliveryTag)
+	return letter.msg.Ack(false)
+}
+
+// close requeues what wasn't removed. After an error, the last removals may not have taken effect.
+func (s *scan) close(ctx context.Context) error {
+	defer func() { _ = closeConnection(s.conn) }()
+	s.takeEarlierRequeues(ctx)
+	// A list that is interrupted shouldn't cost the order, so the requeues outlast ctx for a while.
+	grace, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(refillTimeout, cancel) })
+	defer stop()
+	return adapter.Call(grace, func() error {
+		s.requeueInOrder()
+		if err := ctx.Err(); err != nil { // an abandoned get may still wait for its response
+			return err
+		}
+		return s.channel.Close()
+	})
+}
+
+// takeEarlierRequeues takes the rest of what earlier scans have requeued. A quorum queue would put
+// this scan's messages behind them.
+func (s *scan) takeEarlierRequeues(ctx context.Context) {
+	for s.unlimited && s.redelivered && len(s.unacked) > 0 {
+		if _, err := s.take(ctx); err != nil {
+			return
+		}
+	}
+}
+
+// requeueInOrder requeues one message after the other, and lets the queue keep up. A quorum queue
+// shuffles those that come back at once. If it gives up, closing the channel requeues the rest.
+func (s *scan) requeueInOrder() {
+	tags := slices.Sorted(maps.Keys(s.unacked))
+	if len(tags) == 0 {
+		return
+	}
+	before, err := inspectQueue(s.conn, s.queue.from)
+	for i := 0; i < len(tags) && err == nil; i++ {
+		err = s.channel.Nack(tags[i], false, true)
+		if pause := i%redriveBatch == 0 || i == len(tags)-1; pause && !s.awaitMessages(before.Messages+i+1) {
+			return
+		}
+	}
+}
+
+// awaitMessages reports whether the queue comes to have n messages ready.
+func (s *scan) awaitMessages(n int) bool {
+	for start := time.Now(); time.Since(start) < closeTimeout; time.Sleep(refillInterval) {
+		if state, err := inspectQueue(s.conn, s.queue.from); err != nil || state.Messages >= n {
+			return err == nil
+		}
+	}
+	return false
+}

@@ -1,0 +1,151 @@
+package idemamqp
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/testproxy"
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func (q *queue) list(opts ...DeadLettersOption) (letters []idemdlq.Letter) {
+	q.Helper()
+	for letter, err := range NewDeadLetters(dial, q.dead, "", opts...).List(q.Context(), idemdlq.Filter{}) {
+		require.NoError(q, err)
+		letters = append(letters, letter)
+	}
+	return letters
+}
+
+func letterIDs(letters []idemdlq.Letter) (ids []string) {
+	for _, letter := range letters {
+		ids = append(ids, letter.ID)
+	}
+	return ids
+}
+
+func TestLookingKeepsTheOrderOfDeadLetters(t *testing.T) {
+	t.Parallel()
+	for name, q := range map[string]*queue{"classic": newQueue(t, "classic"), "quorum": newDeclaredQueue(t)} {
+		all := ids(90)
+		q.send("", q.dead, withIDs(all...)...)
+		require.Equal(t, all, letterIDs(q.list()), name)
+		moved, err := NewDeadLetters(dial, q.dead, q.name).Redrive(t.Context(), idemdlq.Filter{IDs: all[20:50]}, nil)
+		require.NoError(t, err)
+		assert.Equal(t, 30, moved)
+		assert.Equal(t, slices.Concat(all[:20], all[50:]), letterIDs(q.list()), name)
+	}
+}
+
+func TestAnEarlyEndOfListKeepsTheOrder(t *testing.T) {
+	t.Parallel()
+	q := newDeclaredQueue(t)
+	q.send("", q.dead, withIDs(ids(10)...)...)
+	q.list()
+	for range NewDeadLetters(dial, q.dead, "").List(t.Context(), idemdlq.Filter{}) {
+		break
+	}
+	assert.Equal(t, ids(10), letterIDs(q.list()))
+}
+
+func TestAQueueWithUnknownArgumentsIsListedOnlyOnTheUsersWord(t *testing.T) {
+	t.Parallel()
+	q := newWaitQueue(t, "classic", time.Hour)
+	q.send("", q.dead, withIDs("a")...)
+	_, err := NewDeadLetters(dial, q.dead, q.name).Redrive(t.Context(), idemdlq.Filter{Origin: q.name}, nil)
+	require.ErrorIs(t, err, idemdlq.ErrRefused)
+	require.ErrorContains(t, err, "AssumeNoDeliveryLimit")
+	assert.Len(t, q.list(AssumeNoDeliveryLimit()), 1)
+
+	for _, invalid := range []*DeadLetters{NewDeadLetters(nil, q.dead, ""), NewDeadLetters(dial, "", "")} {
+		require.ErrorIs(t, invalid.list(t.Context(), idemdlq.Filter{}, nil), idem.ErrInvalidOption)
+	}
+}
+
+func TestTheBrokersDeadLettersAreDescribedAndSelectedWithoutAnID(t *testing.T) {
+	t.Parallel()
+	q := newDeclaredQueue(t)
+	headers := amqp.Table{"n": int32(7), "raw": []byte("bytes"), "paid": true, "idem-origin": "inherited"}
+	q.send("", q.name, amqp.Publishing{Body: []byte("a"), Headers: headers}, amqp.Publishing{Body: []byte("b"), Headers: headers})
+	stop := q.run(newBooks(t, reject).Receiver, dial)
+	q.holds(q.dead, 2)
+	require.NoError(t, stop())
+
+	letter := q.list()[1]
+	assert.Equal(t, []string{q.name, "rejected", ""}, []string{letter.Origin, letter.Error, letter.MessageID})
+	assert.WithinDuration(t, time.Now(), letter.Time, time.Hour)
+	assert.Equal(t, map[string]string{"n": "7", "raw": "bytes", "paid": "true"}, letter.Headers)
+	moved, err := NewDeadLetters(dial, q.dead, q.name).Redrive(t.Context(), idemdlq.Filter{IDs: []string{letter.ID}}, nil)
+	require.NoError(t, err)
+	assert.Equal(t, 1, moved)
+	assert.Equal(t, letter.Body, q.take(q.name, 1)[0].Body)
+}
+
+func TestFailedRedrivesDoNotUseUpALowDeliveryLimit(t *testing.T) {
+	t.Parallel()
+	q := newQueueWith(t, fullQueue())
+	q.declareWith(q.dead, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": 1})
+	msgs := withIDs(ids(30)...)
+	for i := range msgs {
+		msgs[i].Headers = amqp.Table{"idem-origin": "orders", "idem-error": "no stock"}
+	}
+	q.send("", q.dead, msgs...)
+	for range 5 {
+		_, err := Redrive(t.Context(), dial, q.dead, q.name)
+		require.ErrorIs(t, err, errNacked)
+	}
+	q.holds(q.dead, 30)
+	letters := q.list(AssumeNoDeliveryLimit())
+	assert.ElementsMatch(t, ids(30), letterIDs(letters))
+	for _, letter := range letters {
+		assert.Equal(t, []string{"orders", "no stock"}, []string{letter.Origin, letter.Error})
+	}
+}
+
+func TestARedriveThatIsCutAtTheDeliveryLimitPutsBackWhatItHasTaken(t *testing.T) {
+	t.Parallel()
+	q := newQueueWith(t, nil)
+	q.declareWith(q.dead, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": defaultDeliveryLimit})
+	q.send("", q.dead, withIDs("a", "b")...)
+	for range defaultDeliveryLimit {
+		q.list(AssumeNoDeliveryLimit())
+	}
+	proxy, dial := proxied(t)
+	var gets atomic.Int32
+	basicGet := []byte{0, 60, 0, 70}
+	proxy.FailWhen(func(request []byte) bool { return bytes.Contains(request, basicGet) && gets.Add(1) == 2 }, testproxy.CutRequest)
+	_, err := Redrive(t.Context(), dial, q.dead, q.name)
+	require.Error(t, err)
+	q.redrive(2)
+}
+
+func TestACancelledRedriveMovesEachMessageOnce(t *testing.T) {
+	t.Parallel()
+	q := newDeclaredQueue(t)
+	q.send("", q.dead, withIDs(ids(redriveBatch+5)...)...)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	moved, err := NewDeadLetters(dial, q.dead, q.name).Redrive(ctx, idemdlq.Filter{}, func(idemdlq.Letter) { cancel() })
+	require.ErrorIs(t, err, context.Canceled)
+	assert.Equal(t, redriveBatch, moved)
+	q.redrive(5)
+}
+
+func TestAMessageDoesNotInheritTheRouteOfARedrivenOne(t *testing.T) {
+	t.Parallel()
+	q, next := newDeclaredQueue(t), newQueueWith(t, nil)
+	q.send("", q.dead, amqp.Publishing{Headers: amqp.Table{exchangeHeader: "events", routingKeyHeader: "order.paid"}})
+	q.redrive(1)
+	next.send("", next.name, amqp.Publishing{Headers: q.take(q.name, 1)[0].Headers})
+	d, err := next.consumer(newBooks(t, nil).Receiver).next(t.Context())
+	require.NoError(t, err)
+	assert.Equal(t, []string{"", next.name}, []string{d.Msg().Exchange, d.Msg().RoutingKey})
+}

@@ -1,0 +1,60 @@
+package idemamqp
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemid"
+)
+
+const contentTypeHeader = "content-type"
+
+// idFunc is what WithID or WithIDFrom has set.
+type idFunc func(*Delivery) (string, error)
+
+// Identity returns the id of the message, with the name of the queue as its destination.
+func (d *Delivery) Identity() (identity idem.Identity, _ error) {
+	if d.id == nil {
+		return idem.IDAt(d.msg.MessageId, d.queue), nil
+	}
+	if d.redeliveries > 0 {
+		defer func() { d.noteIdentity(identity.ID) }()
+	}
+	id, err := d.id(d)
+	return idem.IDAt(id, d.queue), err
+}
+
+func (d *Delivery) noteIdentity(id string) {
+	if id == "" {
+		d.EndRun() // the Receiver begins no run if the id function fails
+		return
+	}
+	d.session.limit.identified(d, id)
+}
+
+// idMessage returns the message for an [idemid.Func].
+func (d *Delivery) idMessage() idemid.Message {
+	header := func(name string) string {
+		value, ok := d.msg.Headers[name]
+		if !ok && strings.EqualFold(name, contentTypeHeader) {
+			return d.msg.ContentType
+		}
+		text, _ := exactText(value)
+		return text
+	}
+	return idemid.Message{Header: header, Body: d.msg.Body}
+}
+
+// exactText returns a header's value as text, if it is text or an integer.
+func exactText(value any) (text string, ok bool) {
+	switch v := value.(type) {
+	case string:
+		return v, true
+	case []byte:
+		return string(v), true
+	case int8, int16, int32, int64, uint8, uint16, uint32:
+		return fmt.Sprint(v), true
+	}
+	return "", false
+}
