@@ -10,6 +10,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemamqp"
+	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	amqp "github.com/rabbitmq/amqp091-go"
 )
@@ -27,7 +28,7 @@ func consume(ctx context.Context) error {
 
 func handle(ctx context.Context, d *idemamqp.Delivery) error {
 	err := charge(ctx, d.Msg().Body)
-	if errors.Is(err, errProviderDown) || errors.Is(err, context.DeadlineExceeded) {
+	if errors.Is(err, errProviderDown) {
 		return idem.Transient(err) // an outage uses up no attempts
 	}
 	return err
@@ -68,4 +69,23 @@ func ExampleNewPublisher() {
 
 	msg := idemoutbox.Message{ID: "order-17-paid", Topic: "order.paid", Body: []byte("order 17")}
 	fmt.Println(publisher.Publish(context.Background(), []idemoutbox.Message{msg}))
+}
+
+func ExampleNewDeadLetters() {
+	ctx := context.Background()
+	dead := idemamqp.NewDeadLetters(dial, "orders.dead", "orders")
+	for letter, err := range dead.List(ctx, idemdlq.Filter{Limit: 20}) {
+		fmt.Println(letter.ID, letter.Error, err)
+	}
+	moved, err := dead.Redrive(ctx, idemdlq.Filter{IDs: []string{"order-17-paid"}}, nil)
+	fmt.Println(moved, err)
+}
+
+func ExamplePublisher_WithHook() {
+	publisher := idemamqp.NewPublisher(dial, "events").WithHook(
+		func(_ context.Context, m idemoutbox.Message, out *idemamqp.Publishing) error {
+			out.Type, out.AppId = m.Headers["type"], "billing"
+			return nil
+		})
+	defer publisher.Close()
 }
