@@ -6,10 +6,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemtest"
 )
 
@@ -76,13 +78,22 @@ func (q *queue) terminated() func(t testing.TB, n int) []string {
 
 func TestConsumer(t *testing.T) {
 	t.Parallel()
+	testConsumer(t, func(js jetstream.JetStream) jetstream.JetStream { return js })
+}
+
+func TestConsumerThroughAWrapper(t *testing.T) {
+	t.Parallel()
+	testConsumer(t, func(js jetstream.JetStream) jetstream.JetStream { return wrap(js) })
+}
+
+func testConsumer(t *testing.T, through func(jetstream.JetStream) jetstream.JetStream) {
 	idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
 		q := newQueue(t)
 		proxy, js := connectByProxy(t)
 		return idemtest.Consumer[*Delivery]{
 			Publish: func(_ testing.TB, ids ...string) { q.publishAll(ids) },
 			Run: func(ctx context.Context, r *Receiver, workers int) error {
-				return Run(ctx, js, q.name, consumerName, r, workers, func(s *source) { s.delay = 10 * time.Millisecond })
+				return Run(ctx, through(js), q.name, consumerName, r, workers, func(s *source) { s.delay = 10 * time.Millisecond })
 			},
 			Remaining: func(testing.TB) int {
 				info := q.info()
@@ -98,4 +109,80 @@ func TestConsumer(t *testing.T) {
 			Misconfigure: func(t testing.TB) { require.NoError(t, q.stream.DeleteConsumer(t.Context(), consumerName)) },
 		}
 	})
+}
+
+func (q *queue) runner(consumer string, opts ...Option) func(context.Context, *Receiver, int) error {
+	js := connect(q)
+	return func(ctx context.Context, r *Receiver, workers int) error {
+		return Run(ctx, js, q.name, consumer, r, workers, opts...)
+	}
+}
+
+func TestPoison(t *testing.T) {
+	t.Parallel()
+	idemtest.TestPoison(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
+		q := newQueue(t)
+		_, option := q.createDeadLetters()
+		return idemtest.Consumer[*Delivery]{
+			Publish: func(_ testing.TB, ids ...string) { q.publishAll(ids) },
+			Run:     q.runner(consumerName, option),
+			DeadLetters: func(testing.TB) (ids []string) {
+				for _, letter := range q.list(idemdlq.Filter{}) {
+					ids = append(ids, letter.MessageID)
+				}
+				return ids
+			},
+		}
+	})
+}
+
+func TestDeadLetters(t *testing.T) {
+	t.Parallel()
+	for name, withID := range map[string]bool{"with ids": true, "without ids": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] { return newQueue(t).deadLetterSetup(withID) })
+		})
+	}
+}
+
+func (q *queue) deadLetterSetup(withID bool) idemtest.DeadLetterSetup[*Delivery] {
+	dead, option := q.createDeadLetters()
+	q.configure(jetstream.ConsumerConfig{Durable: "shipping"})
+	return idemtest.DeadLetterSetup[*Delivery]{
+		Publish: func(_ testing.TB, body string, headers map[string]string) {
+			header := nats.Header{}
+			for name, value := range headers {
+				header.Set(name, value)
+			}
+			if withID {
+				header.Set(jetstream.MsgIDHeader, body)
+			}
+			q.publishMsg(header, []byte(body))
+		},
+		Run:      q.runner(consumerName, option),
+		RunOther: q.runner("shipping"),
+		Body:     func(d *Delivery) string { return string(d.Msg().Data()) },
+		Queue:    NewDeadLetters(q.js, q.deadPrefix()),
+		Count:    func(testing.TB) int { return q.length(dead) },
+		Fill: func(t testing.TB) func() {
+			q.limit(dead, 1, time.Hour)
+			_, err := q.js.Publish(t.Context(), q.deadPrefix()+".filler", nil)
+			require.NoError(t, err)
+			return func() { require.NoError(t, dead.DeleteMsg(t.Context(), 1)) }
+		},
+		Unwritable: func(testing.TB) idemdlq.Queue { return NewDeadLetters(refusedJS{q.js}, q.deadPrefix()) },
+		Missing:    NewDeadLetters(q.js, q.deadPrefix()+"-misspelt"),
+		Addr:       q.js.Conn().ConnectedAddr(),
+		Via: func(t testing.TB, proxyAddr string) idemdlq.Queue {
+			return NewDeadLetters(connectTo(t, proxyAddr, nats.NoReconnect()), q.deadPrefix())
+		},
+	}
+}
+
+// refusedJS publishes with a condition that the server finds false.
+type refusedJS struct{ jetstream.JetStream }
+
+func (js refusedJS) PublishMsg(ctx context.Context, msg *nats.Msg, _ ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
+	return js.JetStream.PublishMsg(ctx, msg, jetstream.WithExpectStream("another"))
 }

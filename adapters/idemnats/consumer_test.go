@@ -265,3 +265,24 @@ func TestAnOutageDoesNotUseUpMaxDeliver(t *testing.T) {
 	require.NoError(t, stop())
 	require.EqualValues(t, 2, q.next(q.source()).meta.NumDelivered, "the message survives a restart during the outage")
 }
+
+func TestAStopUnpinsOnlyItsOwnClient(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, func(c *jetstream.ConsumerConfig) {
+		c.PriorityPolicy, c.PriorityGroups, c.PinnedTTL = jetstream.PriorityPolicyPinned, []string{"jobs"}, time.Hour
+	})
+	if q.info().Config.PriorityPolicy != q.config.PriorityPolicy {
+		t.Skip("priority groups need NATS 2.11")
+	}
+	former := q.source()
+	former.pinID = "expired"
+	for _, js := range []jetstream.JetStream{q.js, wrap(q.js), q.js} {
+		stop := q.runOn(js, &Receiver{Handle: succeed}, 1)
+		q.publish("")
+		q.settled()
+		require.NoError(t, former.unpin(t.Context()))
+		require.NotEmpty(t, q.info().PriorityGroups[0].PinnedClientID)
+		require.NoError(t, stop())
+		require.Empty(t, q.info().PriorityGroups[0].PinnedClientID)
+	}
+}

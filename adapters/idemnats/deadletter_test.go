@@ -222,3 +222,15 @@ func TestACancelledRedriveLeavesNoMessageInBothStreams(t *testing.T) {
 	require.Equal(t, 1, moved)
 	require.Equal(t, 1, q.length(dead))
 }
+
+func TestADeadLetterStreamThatEvictsIsWarnedOf(t *testing.T) {
+	t.Parallel()
+	for warnings, discard := range []jetstream.DiscardPolicy{jetstream.DiscardNew, jetstream.DiscardOld} {
+		q := newQueue(t)
+		dead, option := q.createDeadLetters()
+		q.updateStream(dead, func(c *jetstream.StreamConfig) { c.MaxMsgs, c.Discard = 10, discard })
+		var logs adaptertest.Log
+		q.source(option, func(s *source) { s.logger = logs.Logger() })
+		require.Len(t, logs.Lines("WARN", "DiscardNew"), warnings)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemid"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
@@ -154,6 +155,25 @@ func TestWithID(t *testing.T) {
 	require.Equal(t, "of "+q.name, id.ID)
 }
 
+func TestWithIDFrom(t *testing.T) {
+	t.Parallel()
+	event := func(msgID, contentType, data string) *Delivery {
+		msg := &nats.Msg{Header: nats.Header{jetstream.MsgIDHeader: {msgID}, "Content-Type": {contentType}}, Data: []byte(data)}
+		return NewDelivery("ORDERS", consumerName, msg, WithIDFrom(idemid.CloudEvents))
+	}
+	const structured, data = "application/cloudevents+json", `{"specversion": "1.0", "source": "shop", "id": "7"}`
+	first, err := event("a", structured, data).Identity()
+	require.NoError(t, err)
+	second, err := event("b", structured, data).Identity()
+	require.NoError(t, err)
+	require.Equal(t, first, second)
+	plain, err := event("c", "application/json", "{}").Identity()
+	require.NoError(t, err)
+	require.Equal(t, "c", plain.ID)
+	_, err = event("d", structured, data[:30]).Identity()
+	require.Error(t, err)
+}
+
 func TestRunRefuses(t *testing.T) {
 	t.Parallel()
 	handle := func(context.Context, *Delivery) error { return nil }
@@ -173,6 +193,9 @@ func TestRunRefuses(t *testing.T) {
 		},
 		"a limit of attempts without a place for dead letters": {
 			consumerName, &Receiver{Handle: handle, MaxAttempts: 5}, withMaxDeliver(-1), "MaxAttempts is 5, but JetStream has no dead letters", nil,
+		},
+		"no id reader": {
+			consumerName, &Receiver{Handle: handle}, withMaxDeliver(-1), "WithIDFrom(nil)", []Option{WithIDFrom(nil)},
 		},
 		"no id function": {
 			consumerName, &Receiver{Handle: handle}, withMaxDeliver(-1), "WithID(nil): the function must not be nil", []Option{WithID(nil)},

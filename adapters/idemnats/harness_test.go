@@ -30,7 +30,11 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func serverURL() string { return cmp.Or(os.Getenv("IDEM_NATS_URL"), nats.DefaultURL) }
+func serverURL() string {
+	return cmp.Or(os.Getenv("IDEM_NATS_CLUSTER_URL"), os.Getenv("IDEM_NATS_URL"), nats.DefaultURL)
+}
+
+func succeed(context.Context, *Delivery) error { return nil }
 
 func connect(t testing.TB, opts ...nats.Option) jetstream.JetStream {
 	t.Helper()
@@ -74,7 +78,12 @@ const consumerName = "billing"
 
 func newQueue(t testing.TB, change ...func(*jetstream.ConsumerConfig)) *queue {
 	t.Helper()
-	q := &queue{TB: t, js: connect(t), name: "idemnats-" + rand.Text()}
+	return newQueueOn(t, connect(t), "idemnats-"+rand.Text(), change...)
+}
+
+func newQueueOn(t testing.TB, js jetstream.JetStream, name string, change ...func(*jetstream.ConsumerConfig)) *queue {
+	t.Helper()
+	q := &queue{TB: t, js: js, name: name}
 	var err error
 	q.stream, err = q.js.CreateStream(t.Context(), jetstream.StreamConfig{
 		Name: q.name, Subjects: []string{q.name}, Storage: jetstream.MemoryStorage,
@@ -87,6 +96,24 @@ func newQueue(t testing.TB, change ...func(*jetstream.ConsumerConfig)) *queue {
 	}
 	q.configure(q.config)
 	return q
+}
+
+// limit replaces a stream by one that refuses more than maxMsgs messages. In a cluster that has three
+// replicas, with which NATS 2.10 remembers the ids of refused messages for the duplicate window.
+func (q *queue) limit(stream jetstream.Stream, maxMsgs int64, window time.Duration) (lift func()) {
+	q.Helper()
+	config := stream.CachedInfo().Config
+	config.MaxMsgs, config.Discard, config.Duplicates = maxMsgs, jetstream.DiscardNew, window
+	if q.js.Conn().ConnectedClusterName() != "" {
+		config.Replicas = 3
+	}
+	require.NoError(q, q.js.DeleteStream(q.Context(), config.Name))
+	q.eventually(func() bool { // a new cluster may not know all its servers yet
+		var err error
+		stream, err = q.js.CreateStream(q.Context(), config)
+		return err == nil
+	})
+	return func() { q.updateStream(stream, func(c *jetstream.StreamConfig) { c.MaxMsgs = -1 }) }
 }
 
 func withAckWait(d time.Duration) func(*jetstream.ConsumerConfig) {

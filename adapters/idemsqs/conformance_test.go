@@ -5,10 +5,15 @@ package idemsqs
 import (
 	"bytes"
 	"context"
+	"net/http"
+	"path"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
 )
@@ -66,28 +71,96 @@ func (q *queue) broker() idemtest.Broker[*Delivery] {
 
 func TestConsumer(t *testing.T) {
 	onServers(t, func(t *testing.T, open func(testing.TB) *server) {
-		idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
-			s := open(t)
-			url := s.url
-			return idemtest.Consumer[*Delivery]{
-				Publish: func(_ testing.TB, ids ...string) {
-					for _, id := range ids {
-						s.publish(idemoutbox.Message{ID: id, Body: []byte(id)})
-					}
-				},
-				Run: func(ctx context.Context, r *Receiver, workers int) error {
-					return Run(ctx, s.client, url, r, workers, WithOutboxID(), hurried)
-				},
-				Remaining:   func(testing.TB) int { return s.count(s.url) },
-				DeadLetters: func(testing.TB) []string { return s.peekDeadLetters() },
-				LimitDeliveries: func(testing.TB) int {
-					s.setRedrivePolicy(2)
-					return 2
-				},
-				Disconnect:   func(testing.TB) func() { return s.disconnect() },
-				Misconfigure: func(testing.TB) { url += "-misspelt" },
+		idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] { return open(t).consumer() })
+	})
+}
+
+func (s *server) consumer(opts ...Option) idemtest.Consumer[*Delivery] {
+	url := s.url
+	return idemtest.Consumer[*Delivery]{
+		Publish: func(_ testing.TB, ids ...string) {
+			for _, id := range ids {
+				s.publish(idemoutbox.Message{ID: id, Body: []byte(id)})
 			}
+		},
+		Run: func(ctx context.Context, r *Receiver, workers int) error {
+			return Run(ctx, s.client, url, r, workers, append(opts, WithOutboxID(), hurried)...)
+		},
+		Remaining:   func(testing.TB) int { return s.count(s.url) },
+		DeadLetters: func(testing.TB) []string { return s.peekDeadLetters() },
+		LimitDeliveries: func(testing.TB) int {
+			s.setRedrivePolicy(2)
+			return 2
+		},
+		Disconnect:   func(testing.TB) func() { return s.disconnect() },
+		Misconfigure: func(testing.TB) { url += "-misspelt" },
+	}
+}
+
+func TestPoison(t *testing.T) {
+	onServers(t, func(t *testing.T, open func(testing.TB) *server) {
+		idemtest.TestPoison(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
+			s := open(t)
+			return s.consumer(WithDeadLetterQueue(s.deadURL))
 		})
+	})
+}
+
+func TestDeadLetters(t *testing.T) {
+	onServers(t, func(t *testing.T, open func(testing.TB) *server) {
+		idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] { return open(t).deadLetterSetup() })
+	})
+}
+
+func (s *server) deadLetterSetup() idemtest.DeadLetterSetup[*Delivery] {
+	addr, missing := s.addr(), strings.TrimSuffix(s.url, path.Base(s.url))+"no-"+path.Base(s.url)
+	return idemtest.DeadLetterSetup[*Delivery]{
+		Publish: func(_ testing.TB, body string, headers map[string]string) {
+			s.publish(idemoutbox.Message{ID: body, Key: "ann", Body: []byte(body), Headers: headers})
+		},
+		Run: func(ctx context.Context, r *Receiver, workers int) error {
+			return Run(ctx, s.client, s.url, r, workers, WithDeadLetterQueue(s.deadURL), hurried)
+		},
+		Body:       body,
+		Queue:      hurriedDeadLetters(addr, s.deadURL, s.url),
+		Count:      func(testing.TB) int { return s.count(s.deadURL) },
+		Unwritable: func(testing.TB) idemdlq.Queue { return hurriedDeadLetters(addr, s.deadURL, missing) },
+		Missing:    hurriedDeadLetters(addr, missing, s.url),
+		Addr:       addr,
+		Via: func(_ testing.TB, proxyAddr string) idemdlq.Queue {
+			letters := hurriedDeadLetters(proxyAddr, s.deadURL, s.url)
+			letters.visibility = time.Second
+			return letters
+		},
+	}
+}
+
+// hurriedDeadLetters makes no long polls or retries, and goes by the local clock, which the server shares.
+func hurriedDeadLetters(addr, fromURL, toURL string) *DeadLetters {
+	config := testConfig("http://" + addr)
+	config.HTTPClient, config.RetryMaxAttempts = withoutDate{}, 1
+	letters := NewDeadLetters(sqs.NewFromConfig(config), fromURL, toURL)
+	letters.wait = 0
+	return letters
+}
+
+type withoutDate struct{}
+
+func (withoutDate) Do(r *http.Request) (*http.Response, error) {
+	response, err := http.DefaultTransport.RoundTrip(r)
+	if err == nil {
+		response.Header.Del("Date")
+	}
+	return response, err
+}
+
+func TestPublishHook(t *testing.T) {
+	type entry = types.SendMessageBatchRequestEntry
+	onServers(t, func(t *testing.T, open func(testing.TB) *server) {
+		s := open(t)
+		idemtest.TestPublishHook(t, func(hook func(context.Context, idemoutbox.Message, *entry) error) idemtest.PublisherSetup {
+			return idemtest.PublisherSetup{Publisher: NewPublisher(s.client).WithHook(hook), Topic: s.url, Receive: s.take, TextOnly: true}
+		}, func(out *entry, name, value string) { out.MessageAttributes[name] = stringAttribute(value) })
 	})
 }
 

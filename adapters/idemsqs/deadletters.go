@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"path"
+	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
@@ -27,8 +28,9 @@ import (
 //   - In a FIFO queue they reach at most ten dead letters of a group that stay in the queue. If there
 //     may be more, they end with an error that wraps [idemdlq.ErrRefused].
 type DeadLetters struct {
-	client         *sqs.Client
-	fromURL, toURL string
+	client           *sqs.Client
+	fromURL, toURL   string
+	wait, visibility time.Duration // of a scan
 }
 
 var _ idemdlq.Queue = (*DeadLetters)(nil)
@@ -36,7 +38,7 @@ var _ idemdlq.Queue = (*DeadLetters)(nil)
 // NewDeadLetters returns the dead letters in the queue at fromURL. It makes no request. Only Redrive
 // needs toURL, the queue where they run again. Both queues are standard, or both FIFO.
 func NewDeadLetters(client *sqs.Client, fromURL, toURL string) *DeadLetters {
-	return &DeadLetters{client: client, fromURL: fromURL, toURL: toURL}
+	return &DeadLetters{client: client, fromURL: fromURL, toURL: toURL, wait: scanWait, visibility: scanVisibility}
 }
 
 // List yields the dead letters that the filter selects, and leaves them in the queue.
@@ -57,7 +59,7 @@ func (l *DeadLetters) list(ctx context.Context, filter idemdlq.Filter, yield fun
 	if err := l.validate(filter); err != nil {
 		return err
 	}
-	s := newScan(l.client, l.fromURL, filter)
+	s := l.newScan(filter)
 	if err := s.prepareToSkip(ctx); err != nil {
 		return err
 	}

@@ -130,6 +130,17 @@ func (f *fake) Do(r *http.Request) (*http.Response, error) {
 	return response, err
 }
 
+// ServeHTTP is for tests that cut connections.
+func (f *fake) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	response, err := f.Do(r)
+	if err != nil {
+		panic(http.ErrAbortHandler)
+	}
+	defer response.Body.Close()
+	w.WriteHeader(response.StatusCode)
+	_, _ = io.Copy(w, response.Body)
+}
+
 func (f *fake) fail(op string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

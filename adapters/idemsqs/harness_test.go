@@ -5,6 +5,7 @@ package idemsqs
 import (
 	"context"
 	"errors"
+	"flag"
 	"log/slog"
 	"slices"
 	"strconv"
@@ -24,6 +25,14 @@ var (
 	errHandler = errors.New("the handler failed")
 	errNetwork = errors.New("the network failed")
 )
+
+// TestMain runs more tests at once than there are processors, since they wait for long polls.
+func TestMain(m *testing.M) {
+	if err := flag.Set("test.parallel", "8"); err != nil {
+		panic(err)
+	}
+	m.Run()
+}
 
 // queue is a queue with one for dead letters.
 type queue struct {

@@ -3,12 +3,15 @@
 package idemsqs
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/stretchr/testify/require"
 )
@@ -98,4 +101,28 @@ func TestTheGroupOfAKey(t *testing.T) {
 	} {
 		require.Equal(t, want, *newEntry(idemoutbox.Message{ID: "the-id", Topic: "orders.fifo", Key: key}).MessageGroupId)
 	}
+}
+
+func TestTheResultOfTheHookIsChecked(t *testing.T) {
+	q := newQueue(t, "orders")
+	p := NewPublisher(q.client()).WithHook(func(_ context.Context, m idemoutbox.Message, out *types.SendMessageBatchRequestEntry) error {
+		switch string(m.Body) {
+		case "no body":
+			out.MessageBody = nil
+		case "no type":
+			out.MessageAttributes["a"] = types.MessageAttributeValue{StringValue: aws.String("b")}
+		case "no system type":
+			out.MessageSystemAttributes = map[string]types.MessageSystemAttributeValue{"AWSTraceHeader": {}}
+		default:
+			out.MessageBody = aws.String("text")
+			out.MessageAttributes["raw"] = types.MessageAttributeValue{DataType: aws.String("Binary"), BinaryValue: m.Body}
+		}
+		return nil
+	})
+	errs := p.Publish(t.Context(), q.outboxMessages("\xff", "no body", "no type", "no system type"))
+	require.NoError(t, errs[0])
+	for _, err := range errs[1:] {
+		require.True(t, idemoutbox.IsPermanent(err), err)
+	}
+	require.Equal(t, []string{"text"}, q.bodies())
 }

@@ -38,7 +38,7 @@ func (l *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progre
 	if err := l.validate(filter); err != nil {
 		return 0, fmt.Errorf("idemsqs: Redrive: %w", err)
 	}
-	r := &redrive{scan: newScan(l.client, l.fromURL, filter), toURL: l.toURL, progress: progress, stuck: make(map[string]bool)}
+	r := &redrive{scan: l.newScan(filter), toURL: l.toURL, progress: progress, stuck: make(map[string]bool)}
 	if err := r.run(ctx); err != nil {
 		return r.moved, fmt.Errorf("idemsqs: Redrive from %s to %s: %w", path.Base(l.fromURL), path.Base(l.toURL), err)
 	}
@@ -76,6 +76,7 @@ func (r *redrive) run(ctx context.Context) (err error) {
 		if len(msgs) == 0 {
 			return err
 		}
+		r.scan.awaitCutoff(ctx)
 		sequences := r.split(msgs)
 		concurrently(sequences, func(s *sequence) { r.moveInOrder(ctx, s) })
 		for _, s := range sequences {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	awsmiddleware "github.com/aws/aws-sdk-go-v2/aws/middleware"
-	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/internal/backoff"
@@ -29,10 +28,13 @@ const (
 // scan receives the dead letters that exist when it begins. It holds those that stay invisible
 // until release, so that SQS sends the others.
 type scan struct {
-	queue  *queueClient
-	filter idemdlq.Filter
-	cutoff time.Time              // by the clock of SQS; messages that are sent from then on are ignored
-	held   map[string]heldMessage // by MessageId
+	queue            *queueClient
+	filter           idemdlq.Filter
+	wait, visibility time.Duration
+	held             map[string]heldMessage // by MessageId
+
+	cutoff      time.Time // by the clock of SQS; messages that are sent from then on are ignored
+	localCutoff time.Time // when that has passed
 
 	expected int  // about how many dead letters there were at the start; 0 if unknown
 	seen     int  // of those
@@ -45,8 +47,11 @@ type heldMessage struct {
 	blocks bool // its FIFO group may have dead letters that didn't fit into the response
 }
 
-func newScan(client *sqs.Client, url string, filter idemdlq.Filter) *scan {
-	return &scan{queue: newQueueClient(client, url), filter: filter, held: make(map[string]heldMessage)}
+func (l *DeadLetters) newScan(filter idemdlq.Filter) *scan {
+	return &scan{
+		queue: newQueueClient(l.client, l.fromURL), filter: filter, wait: l.wait, visibility: l.visibility,
+		held: make(map[string]heldMessage),
+	}
 }
 
 // prepareToSkip checks that dead letters can be received and left in the queue any number of times.
@@ -82,7 +87,7 @@ func (s *scan) next(ctx context.Context) ([]types.Message, error) {
 		case time.Since(progress) <= scanPatience:
 		case s.repeated:
 			return nil, fmt.Errorf("%w: only %d dead letters were seen within %v, after which SQS sends them again",
-				idemdlq.ErrRefused, s.seen, scanVisibility)
+				idemdlq.ErrRefused, s.seen, s.visibility)
 		default:
 			return nil, s.checkGroups()
 		}
@@ -98,22 +103,23 @@ func (s *scan) receive(ctx context.Context) ([]types.Message, error) {
 	if s.filter.Limit > 0 && !s.filter.Selective() { // use up no delivery of the others
 		size = min(size, s.filter.Limit-s.selected)
 	}
-	out, err := s.queue.receive(ctx, size, scanWait, scanVisibility)
+	out, err := s.queue.receive(ctx, size, s.wait, s.visibility)
 	if err != nil {
 		return nil, err
 	}
 	if s.cutoff.IsZero() && len(out.Messages) > 0 {
 		now, ok := awsmiddleware.GetServerTime(out.ResultMetadata)
+		precision := time.Second // of the header Date
 		if !ok {
-			now = time.Now()
+			now, precision = time.Now().Truncate(time.Millisecond), time.Millisecond
 		}
-		// A response tells the time in whole seconds. Once the next one has begun, whatever is
-		// moved and comes back is newer than the cutoff.
-		s.cutoff = now.Add(time.Second).Truncate(time.Millisecond)
-		backoff.Sleep(ctx, time.Second)
+		s.cutoff, s.localCutoff = now.Add(precision), time.Now().Add(precision)
 	}
 	return out.Messages, nil
 }
+
+// awaitCutoff waits until whatever is moved and comes back is newer than the cutoff.
+func (s *scan) awaitCutoff(ctx context.Context) { backoff.Sleep(ctx, time.Until(s.localCutoff)) }
 
 // hold records a response, and returns its messages except for newer and known ones.
 func (s *scan) hold(msgs []types.Message) (unseen []types.Message) {
@@ -166,7 +172,7 @@ func (s *scan) release(ctx context.Context) error {
 		}
 	})
 	if err := failure.Load(); err != nil {
-		return fmt.Errorf("a dead letter stays invisible for up to %v: %w", scanVisibility, *err)
+		return fmt.Errorf("a dead letter stays invisible for up to %v: %w", s.visibility, *err)
 	}
 	return nil
 }

@@ -6,11 +6,14 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"log/slog"
+	"net/http/httptest"
 	"os"
 	"path"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -18,6 +21,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/internal/testproxy"
 	"github.com/stretchr/testify/assert"
@@ -31,6 +35,7 @@ type server struct {
 	client       *sqs.Client // for the code under test
 	admin        *sqs.Client // for the test itself
 
+	addr             func() string        // host and port
 	count            func(url string) int // in flight or not
 	setRedrivePolicy func(maxReceiveCount int)
 	setMaxSize       func(bytes int)
@@ -57,6 +62,11 @@ func openFake(t testing.TB, suffix string) *server {
 	q := newQueue(t, "orders"+suffix)
 	return &server{
 		t: t, url: q.url, deadURL: deadURL + suffix, client: q.client(), admin: q.client(),
+		addr: func() string {
+			listening := httptest.NewServer(q.sqs)
+			t.Cleanup(listening.Close)
+			return listening.Listener.Addr().String()
+		},
 		count: func(url string) int {
 			q.sqs.mu.Lock()
 			defer q.sqs.mu.Unlock()
@@ -75,6 +85,7 @@ func openMoto(t testing.TB, endpoint, suffix string) *server {
 	proxy, proxied := testproxy.ForURL(t, endpoint)
 	s := &server{t: t, client: sqs.NewFromConfig(testConfig(proxied)), admin: sqs.NewFromConfig(testConfig(endpoint))}
 	s.url, s.deadURL = s.createQueue(suffix), s.createQueue(suffix)
+	s.addr = func() string { return strings.TrimPrefix(endpoint, "http://") }
 	s.count = func(url string) int {
 		attributes := s.attributes(url)
 		visible, _ := strconv.Atoi(attributes["ApproximateNumberOfMessages"])
@@ -143,14 +154,15 @@ func (s *server) take(ctx context.Context) (idemoutbox.Message, error) {
 	return idemoutbox.Message{}, ctx.Err()
 }
 
-// peekDeadLetters returns the bodies of the first ones.
+// peekDeadLetters returns their bodies.
 func (s *server) peekDeadLetters() (bodies []string) {
-	q := newQueueClient(s.admin, s.deadURL)
-	out, err := q.receive(s.t.Context(), maxBatch, 0, time.Minute)
-	require.NoError(s.t, err)
-	for _, msg := range out.Messages {
-		bodies = append(bodies, *msg.Body)
-		require.NoError(s.t, q.requeue(s.t.Context(), msg.ReceiptHandle, 0))
+	letters := NewDeadLetters(s.admin, s.deadURL, "")
+	letters.wait = 0
+	for letter, err := range letters.List(s.t.Context(), idemdlq.Filter{}) {
+		if !errors.Is(err, idemdlq.ErrRefused) { // of a FIFO queue that has just grown
+			require.NoError(s.t, err)
+			bodies = append(bodies, string(letter.Body))
+		}
 	}
 	return bodies
 }

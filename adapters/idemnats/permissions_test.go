@@ -1,0 +1,105 @@
+package idemnats
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/servers"
+)
+
+// The permissions that the README lists, without the optional ones.
+var (
+	toConsume = []string{"$JS.API.CONSUMER.INFO.ORDERS.billing", "$JS.API.CONSUMER.MSG.NEXT.ORDERS.billing", "$JS.ACK.>"}
+	toFind    = []string{"$JS.API.STREAM.NAMES", "$JS.API.STREAM.INFO.ORDERS_DEAD"}
+	toReject  = []string{"dead.ORDERS.>"}
+	toRedrive = []string{"$JS.API.STREAM.MSG.GET.ORDERS_DEAD", "$JS.API.STREAM.MSG.DELETE.ORDERS_DEAD", "ORDERS"}
+)
+
+// startServer starts a server whose users may publish to the given subjects.
+func startServer(t *testing.T, users map[string][]string) (login func(user string) jetstream.JetStream) {
+	program, err := exec.LookPath("nats-server")
+	if err != nil {
+		program, err = exec.LookPath("/usr/sbin/nats-server")
+	}
+	if err != nil {
+		servers.Missing(t, "nats-server", "PATH", "PATH", err)
+	}
+	var entries []string
+	for user, subjects := range users {
+		entries = append(entries, fmt.Sprintf(`{user: %s, password: test, permissions: {subscribe: "_INBOX.>", publish: ["%s"]}}`,
+			user, strings.Join(subjects, `", "`)))
+	}
+	dir := t.TempDir()
+	config := filepath.Join(dir, "config")
+	require.NoError(t, os.WriteFile(config, []byte("authorization {users: ["+strings.Join(entries, ",")+"]}\n"), 0o600))
+	server := exec.CommandContext(t.Context(), program, "-c", config, "-a", "127.0.0.1", "-p", "-1", "-js", "-sd", dir, "--ports_file_dir", dir)
+	server.Cancel = nil // other cleanups still need it
+	require.NoError(t, server.Start())
+	t.Cleanup(func() { _, _ = server.Process.Kill(), server.Wait() })
+
+	var urls struct{ NATS []string }
+	require.Eventually(t, func() bool {
+		ports, _ := os.ReadFile(filepath.Join(dir, fmt.Sprintf("nats-server_%d.ports", server.Process.Pid)))
+		return json.Unmarshal(ports, &urls) == nil
+	}, patience, 10*time.Millisecond)
+	return func(user string) jetstream.JetStream {
+		return connectTo(t, urls.NATS[0], nats.UserInfo(user, "test"), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+	}
+}
+
+func TestPermissions(t *testing.T) {
+	t.Parallel()
+	login := startServer(t, map[string][]string{
+		"admin":    {">"},
+		"consumer": slices.Concat(toConsume, toFind, toReject),
+		"operator": slices.Concat(toFind, toRedrive),
+		"limited":  slices.Concat(toConsume, toReject),
+	})
+	q := newQueueOn(t, login("admin"), "ORDERS")
+	_, option := q.createDeadLetters()
+
+	t.Run("those listed are enough", func(t *testing.T) {
+		t.Parallel()
+		q.publish("a")
+		stop := q.runOn(login("consumer"), &Receiver{Handle: record(new(adaptertest.List), errHandler), MaxAttempts: 1}, 1, option)
+		q.settled()
+		require.NoError(t, stop())
+		moved, err := Redrive(t.Context(), login("operator"), q.deadPrefix())
+		require.NoError(t, err)
+		require.Equal(t, 1, moved)
+	})
+	t.Run("Run names a missing one", func(t *testing.T) {
+		t.Parallel()
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		err := Run(ctx, login("limited"), q.name, consumerName, &Receiver{Handle: succeed}, 1, option)
+		require.ErrorIs(t, err, nats.ErrPermissionViolation)
+		require.ErrorContains(t, err, "$JS.API.STREAM.NAMES")
+		require.NotContains(t, err.Error(), "invalid option")
+	})
+	t.Run("Redrive names a missing one", func(t *testing.T) {
+		t.Parallel()
+		_, err := Redrive(t.Context(), login("limited"), q.deadPrefix())
+		require.ErrorIs(t, err, nats.ErrPermissionViolation)
+	})
+	t.Run("Publish names a missing one", func(t *testing.T) {
+		t.Parallel()
+		err := NewPublisher(login("limited")).Publish(t.Context(), []idemoutbox.Message{{ID: "b", Topic: q.name}})[0]
+		require.ErrorIs(t, err, nats.ErrPermissionViolation)
+		require.False(t, idemoutbox.IsPermanent(err))
+	})
+}
