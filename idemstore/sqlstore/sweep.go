@@ -4,14 +4,8 @@ import (
 	"context"
 	"strings"
 
-	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
-	"github.com/idem-go/idem/idemstore/sqlstore/internal/testhook"
 )
-
-func init() {
-	testhook.Sweep = func(ctx context.Context, s idemstore.Store) (int64, error) { return s.(*Store).sweep(ctx) }
-}
 
 // sweep deletes some expired claims.
 func (s *Store) sweep(ctx context.Context) (deleted int64, err error) {

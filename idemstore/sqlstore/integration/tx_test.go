@@ -16,6 +16,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqltest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/idemstore/sqlstore/internal/testhook"
 	"github.com/idem-go/idem/idemtest"
 )
 
@@ -150,9 +151,6 @@ type expiringTx struct {
 }
 
 func (tx expiringTx) QueryContext(ctx context.Context, text string, args ...any) (*sql.Rows, error) {
-	if !strings.Contains(text, "fingerprint") {
-		return tx.Tx.QueryContext(ctx, text, args...)
-	}
 	ctx, cancel := context.WithCancel(ctx)
 	rows, err := tx.Tx.QueryContext(ctx, text, args...)
 	cancel()
@@ -165,8 +163,7 @@ func TestFailedLookupIsAnError(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
 		a := newApp(t, d)
 		a.first("k", a.pay)
-		a.Runner = a.InTx(wrapped(a.db, func(tx Tx) Tx { return expiringTx{tx, t} }))
-		_, err := a.run("k", a.pay)
+		_, err := testhook.Lookup(t.Context(), a.Store, expiringTx{a.db, t}, claimOf("k").ID)
 		require.ErrorIs(t, err, context.Canceled)
 	})
 }
