@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore/internal/errkind"
 	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/logging"
 	"github.com/idem-go/idem/internal/semaphore"
@@ -105,11 +107,11 @@ func (f *ClaimFirst) newRun(c Claim, keep time.Duration) (*claimRun, error) {
 	}
 	switch {
 	case f.Store == nil:
-		return nil, errors.New("idemstore: ClaimFirst has no Store")
+		return nil, errkind.New(idem.ErrInvalidOption, "idemstore: ClaimFirst has no Store")
 	case r.lease < minLease:
-		return nil, fmt.Errorf("idemstore: Lease is %v, but must be at least %v", f.Lease, minLease)
+		return nil, errkind.New(idem.ErrInvalidOption, "idemstore: Lease is %v, but must be at least %v", f.Lease, minLease)
 	case keep <= 0:
-		return nil, fmt.Errorf("idemstore: keep is %v, but must be greater than 0", keep)
+		return nil, errkind.New(idem.ErrInvalidOption, "idemstore: keep is %v, but must be greater than 0", keep)
 	}
 	return r, nil
 }

@@ -7,8 +7,10 @@ import (
 	"context"
 	"log/slog"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -361,5 +363,56 @@ func TestTheLogHasOneLineForAnOutageAndOneForItsEnd(t *testing.T) {
 		store.on(nil)
 		require.NoError(t, f.Close(t.Context()))
 		assert.Equal(t, 2, strings.Count(log.String(), "\n"))
+	})
+}
+
+// slowResponses delays the responses to these methods, after the store has made the call.
+func (f *flaky) slowResponses(delay time.Duration, methods ...string) {
+	f.on(func(_ context.Context, method string, call func() error) error {
+		if slices.Contains(methods, method) {
+			defer time.Sleep(delay)
+		}
+		return call()
+	})
+}
+
+func TestALeaseIsTimedFromTheSendingOfItsClaim(t *testing.T) {
+	for name, c := range map[string]struct{ lease, rivalAfter time.Duration }{
+		"nearly over at the response": {6 * time.Second, 6200 * time.Millisecond},
+		"over and taken":              {3 * time.Second, 4 * time.Second},
+		"over and still free":         {3 * time.Second, 5 * time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			store := new(flaky)
+			store.slowResponses(4500*time.Millisecond, "Claim")
+			var runs atomic.Int64
+			run := func(store idemstore.Store) {
+				f := &idemstore.ClaimFirst{Store: store, Lease: c.lease}
+				_, err := f.Run(t.Context(), claimOf("a"), time.Hour, func(ctx context.Context) ([]byte, error) {
+					runs.Add(1)
+					return takes(time.Minute, "")(ctx)
+				})
+				if err != nil {
+					assert.ErrorIs(t, err, idemstore.ErrRunning, name)
+				}
+			}
+			var first sync.WaitGroup
+			first.Go(func() { run(store) })
+			time.Sleep(c.rivalAfter)
+			run(&store.Memory)
+			first.Wait()
+			assert.EqualValues(t, 1, runs.Load(), name)
+		})
+	}
+}
+
+func TestNoWorkBeginsOnAStoreThatIsSlowerThanTheLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := new(flaky)
+		store.slowResponses(4*time.Second, "Claim", "Renew")
+		f := &idemstore.ClaimFirst{Store: store, Lease: 3 * time.Second}
+		_, err := f.Run(t.Context(), claimOf("a"), time.Hour, fails)
+		assert.ErrorContains(t, err, "took 4s, but the claim lasts only 3s")
+		assert.NoError(t, f.Close(t.Context()))
 	})
 }

@@ -34,6 +34,9 @@ func (r *claimRun) acquire(ctx context.Context) (*Record, error) {
 	if rec != nil && rec.Token != r.claim.Token {
 		return r.resolveDuplicate(*rec)
 	}
+	if err == nil && time.Since(r.since) >= r.ttl {
+		err = r.reclaim()
+	}
 	if ctx.Err() != nil { // the caller has gone, perhaps after the claim was written
 		err = ctx.Err()
 	}
@@ -68,6 +71,21 @@ func (r *claimRun) tryClaim(ctx context.Context) (*Record, error) {
 		return nil, claimErr
 	}
 	return nil, ErrRunning // each time its holder had just gone
+}
+
+// reclaim renews a claim whose response came so late that it may have expired.
+func (r *claimRun) reclaim() error {
+	r.since = time.Now()
+	held, err := r.renew()
+	switch took := time.Since(r.since); {
+	case err != nil:
+		return err
+	case !held:
+		return ErrRunning
+	case took >= r.ttl:
+		return fmt.Errorf("the store's response took %v, but the claim lasts only %v", took, r.ttl)
+	}
+	return nil
 }
 
 // resolveDuplicate returns the result of Run if the claim is another run's.

@@ -12,8 +12,9 @@ import (
 	"github.com/idem-go/idem/internal/logging"
 )
 
-// ErrUnavailable is wrapped by the error of a [Runner] whose database went away while the work
-// was running. The work was rolled back, through no fault of its own.
+// ErrUnavailable is wrapped by the error of a [Runner] whose connection was lost, or turned out to
+// be read-only, while the work was running. The work was rolled back. [Once] also wraps it if the
+// claim can't be written.
 var ErrUnavailable = errors.New("idemstore: the database can't be reached")
 
 // MessageID returns the ID of a message's claim under [Inbox], and under First of pgstore and
@@ -34,9 +35,12 @@ func MessageID(consumer string, id idem.Identity) ID {
 // Don't call Ack in handle: if the commit then fails, the message is lost. With sqlstore, a
 // handler that outlasts its context is rolled back, whatever it returns.
 //
-// A duplicate doesn't run, and is reported as skipped. A message that is running elsewhere, or
-// whose database can't be reached, is retried without using up MaxAttempts. A message without an
-// id runs each time, and the first one is logged.
+// A duplicate doesn't run, and is reported as skipped. A message without an id runs each time, and
+// the first one is logged.
+//
+// A message that is running elsewhere, or whose claim can't be written, is retried without using up
+// MaxAttempts. So are the first two runs of a message that lose their connection, and the first 100
+// that end in a serialization failure or a deadlock, unless the handler has outlasted its context.
 //
 // The consumer's name is part of each claim, so keep it. Claims and window are those of the
 // store's First: a service can switch between the two.
@@ -82,6 +86,7 @@ type inbox[D idem.Delivery] struct {
 	consumer        string
 	handle          func(context.Context, D) error
 	options         inboxOptions
+	retries         freeRetries
 	missingIDLogged atomic.Bool
 }
 
@@ -109,14 +114,20 @@ func (in *inbox[D]) receive(ctx context.Context, d D) error {
 		in.log(ctx, slog.LevelWarn, id, "a message has no id, so its duplicates can't be found; see docs/ids.md")
 	}
 
+	claim := Claim{ID: MessageID(in.consumer, id)}
 	var last handlerResult // a Runner may repeat the work
-	duplicate, err := in.runner.Run(ctx, Claim{ID: MessageID(in.consumer, id)}, in.options.window, func(workCtx context.Context) ([]byte, error) {
+	duplicate, err := in.runner.Run(ctx, claim, in.options.window, func(workCtx context.Context) ([]byte, error) {
+		began := time.Now()
 		last = in.callHandler(ctx, workCtx, d)
+		last.run = handlerRun{called: true, expired: ctx.Err() != nil, took: time.Since(began)}
 		if last.outcome == idem.Ack {
 			return nil, nil
 		}
 		return nil, last.err
 	})
+	if err == nil {
+		in.retries.forget(d, claim.ID)
+	}
 	switch {
 	case duplicate != nil:
 		return idem.ErrDuplicate
@@ -130,12 +141,15 @@ func (in *inbox[D]) receive(ctx context.Context, d D) error {
 	case d.Settled() == idem.Ack && last.outcome != idem.Postpone:
 		in.log(ctx, slog.LevelError, id, "a handler acked its message, and then its transaction failed: the message may be lost", "error", err)
 	}
-	return last.failure(err)
+	if last.outcome != idem.Ack && last.outcome != idem.Unsettled {
+		return last.err // the handler asked for the rollback
+	}
+	return in.retries.classify(d, claim.ID, last.run, err)
 }
 
 // handlerResult is how a call of the handler ended.
 type handlerResult struct {
-	called  bool
+	run     handlerRun
 	outcome idem.Outcome // Unsettled after a plain error
 	err     error
 }
@@ -180,7 +194,7 @@ func resultOf(d idem.Delivery, err error) handlerResult {
 	if settled := d.Settled(); settled != idem.Unsettled && settled != idem.Ack {
 		err = idem.WithOutcome(err, settled)
 	}
-	result := handlerResult{called: true, err: err}
+	result := handlerResult{err: err}
 	var chosen interface{ Outcome() idem.Outcome }
 	switch {
 	case err == nil:
@@ -189,19 +203,6 @@ func resultOf(d idem.Delivery, err error) handlerResult {
 		result.outcome = chosen.Outcome()
 	}
 	return result
-}
-
-// failure returns what the Receiver is told after the Runner has failed with runErr.
-func (r handlerResult) failure(runErr error) error {
-	switch {
-	case r.outcome != idem.Ack && r.outcome != idem.Unsettled:
-		return r.err // the handler asked for the rollback
-	case errors.Is(runErr, ErrInterrupted): // waiting doesn't help
-		return runErr
-	case !r.called, errors.Is(runErr, ErrRunning), errors.Is(runErr, ErrUnavailable), errors.Is(runErr, ErrUnknown):
-		return idem.Transient(runErr)
-	}
-	return runErr
 }
 
 func (in *inbox[D]) log(ctx context.Context, level slog.Level, id idem.Identity, text string, attrs ...any) {

@@ -109,3 +109,18 @@ func TestInboxHandlerSucceedsAfterItsCancellation(t *testing.T) {
 		assert.ErrorIs(t, handle(ctx, &inboxtest.Delivery{ID: "m1"}), want)
 	}
 }
+
+func TestAConcurrentDuplicateDoesNotHideAFailureInTheLog(t *testing.T) {
+	var logs strings.Builder
+	runner := &scriptedRunner{idemstore.ErrRunning}
+	r := &idem.Receiver[*inboxtest.Delivery]{
+		Handle:  idemstore.Inbox(runner, "billing", handlesNothing),
+		Logger:  slog.New(slog.NewTextHandler(&logs, nil)),
+		Backoff: func(int) time.Duration { runner.err = nil; return time.Millisecond },
+	}
+	require.NoError(t, r.Receive(t.Context(), &inboxtest.Delivery{ID: "duplicate"}))
+	assert.NotContains(t, logs.String(), "handler failed")
+	runner.err = errWork
+	require.NoError(t, r.Receive(t.Context(), &inboxtest.Delivery{ID: "failing"}))
+	assert.Contains(t, logs.String(), errWork.Error())
+}

@@ -5,7 +5,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
+	"reflect"
+	"sync"
 	"time"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/logging"
 )
 
 // ErrNoResult is wrapped by the error of [Once] if the work is done and won't run again, but
@@ -18,12 +24,13 @@ var ErrNoResult = errors.New("idemstore: the work is done, but its result is not
 //
 // The errors are those of [Runner.Run]. An error of fn isn't stored, and the next call runs fn
 // again, unless the error is [ErrKept]. Once doesn't wait for a call that is under way: it
-// returns [ErrRunning].
+// returns [ErrRunning]. If the store fails before fn is called, the error wraps [ErrUnavailable].
 //
 // The result is stored as JSON, so later calls get only what encoding/json preserves. For another
 // encoding, return a []byte. If the result can't be encoded or decoded, the work stays committed
 // and the error is [ErrNoResult]. With that error, and with [ErrLost], the call that ran fn still
-// returns its result.
+// returns its result. A result that can be encoded but not decoded, such as one with an interface
+// field, fails only the later calls, so the first logs a warning to [slog.Default].
 func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration, fn func(context.Context) (T, error)) (T, error) {
 	var zero T
 	switch {
@@ -35,8 +42,11 @@ func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration
 		return zero, errors.New("idemstore: the claim of Once has the zero ID, but needs one from NewID")
 	}
 	var result T
+	var stored []byte
 	var encodeErr error
-	rec, err := runner.Run(ctx, c, keep, func(ctx context.Context) (stored []byte, err error) {
+	called := false
+	rec, err := runner.Run(ctx, c, keep, func(ctx context.Context) (_ []byte, err error) {
+		called = true
 		if result, err = fn(ctx); err != nil {
 			result = zero
 			return nil, err
@@ -50,10 +60,35 @@ func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration
 		return decodeResult[T](rec.Result)
 	case errors.Is(err, ErrLost):
 		return result, err
+	case err != nil && !called && ctx.Err() == nil && !isRefusal(err):
+		return zero, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	case err != nil:
 		return zero, err
+	case encodeErr == nil:
+		warnIfUndecodable[T](ctx, stored)
 	}
 	return result, encodeErr
+}
+
+// isRefusal reports whether a Runner has declined the work, as opposed to failing at the claim.
+func isRefusal(err error) bool {
+	return errors.Is(err, ErrRunning) || errors.Is(err, ErrMismatch) || errors.Is(err, ErrInterrupted) ||
+		errors.Is(err, idem.ErrInvalidOption)
+}
+
+// undecodableTypes has each reflect.Type that warnIfUndecodable has named.
+var undecodableTypes sync.Map
+
+func warnIfUndecodable[T any](ctx context.Context, stored []byte) {
+	_, err := decodeResult[T](stored)
+	if err == nil {
+		return
+	}
+	resultType := reflect.TypeFor[T]()
+	if _, warned := undecodableTypes.LoadOrStore(resultType, nil); !warned {
+		logging.Log(ctx, nil, slog.LevelWarn, "idemstore: a result of Once can't be decoded, so retries get ErrNoResult",
+			"type", resultType.String(), "error", err)
+	}
 }
 
 func encodeResult[T any](result T) (stored []byte, err error) {

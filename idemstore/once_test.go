@@ -2,7 +2,10 @@ package idemstore_test
 
 import (
 	"context"
+	"fmt"
+	"log/slog"
 	"math"
+	"strings"
 	"testing"
 	"time"
 
@@ -81,5 +84,42 @@ func TestOnceErrors(t *testing.T) {
 		got, _, err := onceReturning(failsAfterWork{commitErr}, refundClaim, 1)
 		assert.ErrorIs(t, err, commitErr)
 		assert.Equal(t, want, got)
+	}
+}
+
+func TestOnceTellsAnOutageFromOtherErrors(t *testing.T) {
+	_, _, err := onceReturning(&scriptedRunner{errDown}, refundClaim, 1)
+	assert.ErrorIs(t, err, idemstore.ErrUnavailable)
+	assert.ErrorIs(t, err, errDown)
+
+	runner := &idemstore.ClaimFirst{Store: idemstore.NewMemory()}
+	_, err = idemstore.Once(t.Context(), runner, refundClaim, time.Hour, func(context.Context) (int, error) {
+		_, _, err := onceReturning(runner, refundClaim, 2)
+		assert.Equal(t, idemstore.ErrRunning, err)
+		return 0, errWork
+	})
+	assert.Equal(t, errWork, err)
+
+	_, err = idemstore.Once(t.Context(), runner, refundClaim, 0, fails)
+	assert.ErrorContains(t, err, "keep is 0s")
+	assert.NotErrorIs(t, err, idemstore.ErrUnavailable)
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, err = idemstore.Once(ctx, runner, refundClaim, time.Hour, fails)
+	assert.Equal(t, context.Canceled, err)
+}
+
+func TestOnceWarnsOfAResultThatCannotBeReplayed(t *testing.T) {
+	type refund struct{ Delay fmt.Stringer }
+	var logs strings.Builder
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(slog.New(slog.NewTextHandler(&logs, nil)))
+	idemstore.ForgetUndecodableTypes()
+	for i, value := range []refund{{}, {time.Second}, {time.Minute}} {
+		got, _, err := onceReturning(&idemstore.ClaimFirst{Store: idemstore.NewMemory()}, refundClaim, value)
+		require.NoError(t, err)
+		assert.Equal(t, value, got)
+		assert.Equal(t, min(i, 1), strings.Count(logs.String(), "can't be decoded"))
 	}
 }

@@ -87,6 +87,7 @@ type Runner interface {
 	//	ErrKept         work, or what followed it, failed now, and it won't run again
 	//	ErrLost         work was done now, but took so long that it may have run elsewhere too
 	//	ErrUnknown      the connection was lost during the commit: try again
+	//	ErrUnavailable  it was lost before the commit, and nothing is kept: try again
 	//	other errors    nothing is kept
 	//
 	// If ctx ends before work has begun, work doesn't run, and the error is that of ctx.

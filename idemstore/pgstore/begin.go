@@ -42,7 +42,7 @@ func (tx *commitHookTx) Commit(ctx context.Context) error {
 	}
 	err := tx.Tx.Commit(ctx)
 	var refused *pgconn.PgError
-	undone := errors.As(err, &refused) && refused.SeverityUnlocalized == "ERROR" ||
+	undone := errors.As(err, &refused) && refused.SeverityUnlocalized == "ERROR" || sqlcommon.IsCommitRefused(err) ||
 		errors.Is(err, pgx.ErrTxCommitRollback) || errors.Is(err, pgx.ErrTxClosed) || pgconn.SafeToRetry(err)
 	if !undone {
 		idemstore.Committed(tx.work)

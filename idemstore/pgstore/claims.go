@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
+
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/groupcommit"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
@@ -46,8 +48,8 @@ func (s *Store) Forget(ctx context.Context, id idemstore.ID) (bool, error) {
 
 // Lookup returns the claim of that ID.
 func (s *Store) Lookup(ctx context.Context, id idemstore.ID) (rec idemstore.Record, found bool, err error) {
-	err = s.retry(ctx, "look-up", func() error {
-		rec, found, err = scanRecord(id, s.pool.QueryRow(ctx, s.sql.lookup, id[:]))
+	err = s.call(ctx, "look-up", func(ctx context.Context, conn *pgxpool.Conn) error {
+		rec, found, err = scanRecord(id, conn.QueryRow(ctx, s.sql.lookup, id[:]))
 		return err
 	})
 	return rec, found, err
@@ -81,12 +83,21 @@ func (s *Store) writeAlone(ctx context.Context, w claimWrite) (bool, error) {
 
 // exec runs a statement and reports whether it has changed a row.
 func (s *Store) exec(ctx context.Context, verb, sql string, args ...any) (changed bool, err error) {
-	err = s.retry(ctx, verb, func() error {
-		tag, err := s.pool.Exec(ctx, sql, args...)
+	err = s.call(ctx, verb, func(ctx context.Context, conn *pgxpool.Conn) error {
+		tag, err := conn.Exec(ctx, sql, args...)
 		changed = tag.RowsAffected() == 1
 		return err
 	})
 	return changed, err
+}
+
+// call runs a statement that commits by itself, with its retries, within the store's timeout.
+func (s *Store) call(ctx context.Context, verb string, run func(context.Context, *pgxpool.Conn) error) error {
+	return s.timeout.Do(ctx, func(ctx context.Context) error {
+		return s.retry(ctx, verb, func() error {
+			return withConn(ctx, s.pool, func(conn *pgxpool.Conn) error { return run(ctx, conn) })
+		})
+	})
 }
 
 // retry runs a statement again for as long as it loses against concurrent ones, which

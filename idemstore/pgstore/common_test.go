@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/internal/sqltest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
 	"github.com/idem-go/idem/internal/testproxy"
@@ -30,6 +31,10 @@ func newSubject(t testing.TB, change ...func(*pgxpool.Config)) *sqltest.Subject 
 		FirstBatch: func(ctx context.Context, ids []idem.Identity) ([]bool, error) {
 			tx, _ := Tx(ctx, pool)
 			return s.FirstBatch(ctx, tx, "billing", ids)
+		},
+		Enqueue: func(ctx context.Context) error {
+			tx, _ := Tx(ctx, pool)
+			return s.Outbox("events").Enqueue(ctx, tx, idemoutbox.Message{Topic: "paid"})
 		},
 		Exec: func(ctx context.Context, text string, args ...any) error {
 			_, err := DB(ctx, pool).Exec(ctx, text, args...)

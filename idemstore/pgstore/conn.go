@@ -3,6 +3,7 @@ package pgstore
 import (
 	"context"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
@@ -21,4 +22,31 @@ func withConn(ctx context.Context, pool *pgxpool.Pool, write func(*pgxpool.Conn)
 			return err
 		})
 	})
+}
+
+// acquire takes a connection from the pool.
+func (s *Store) acquire(ctx context.Context) (conn *pgxpool.Conn, err error) {
+	err = s.timeout.Do(ctx, func(ctx context.Context) error {
+		conn, err = s.pool.Acquire(ctx)
+		return err
+	})
+	return conn, err
+}
+
+// detached makes a call that doesn't end with the request, such as a commit: a caller that hangs up
+// is one that will try again.
+func (s *Store) detached(ctx context.Context, call func(context.Context) error) error {
+	return s.timeout.Do(context.WithoutCancel(ctx), call)
+}
+
+// execInWork sends a statement of idem's own in the caller's transaction.
+func (s *Store) execInWork(ctx context.Context, tx pgx.Tx, sql string, args []any) error {
+	setup := new(sqlcommon.SetupFault)
+	if t := transactionOn(ctx, nil); t != nil {
+		setup = &t.setup
+	}
+	return setup.Note(s.timeout.Do(ctx, func(ctx context.Context) error {
+		_, err := tx.Exec(ctx, sql, args...)
+		return err
+	}))
 }

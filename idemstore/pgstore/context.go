@@ -50,7 +50,8 @@ func Tx(ctx context.Context, pool *pgxpool.Pool) (tx pgx.Tx, ok bool) {
 
 // AfterCommit calls fn when the transaction that ctx belongs to has been committed, and
 // never if it isn't. Outside of a transaction it calls fn at once. The response isn't sent
-// before fn returns, and the context of fn doesn't end with it.
+// before fn returns, and the context of fn doesn't end with it. If a savepoint that was begun with
+// Begin is rolled back, the functions that were added in it are dropped.
 //
 // A process that dies after the commit doesn't call fn. What must happen belongs in the
 // transaction, in an [Outbox] for example.
@@ -98,6 +99,19 @@ func (t *transaction) after(fns ...func(context.Context)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.afterCommit = append(t.afterCommit, fns...)
+}
+
+func (t *transaction) countHooks() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.afterCommit)
+}
+
+// keepHooks drops all but the first n.
+func (t *transaction) keepHooks(n int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.afterCommit = t.afterCommit[:min(n, len(t.afterCommit))]
 }
 
 // markCommitted records that the transaction was committed, and returns what has waited for that.

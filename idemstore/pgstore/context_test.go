@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
@@ -219,4 +220,38 @@ func TestBeginInATransactionIsASavepoint(t *testing.T) {
 		return a.pay(ctx)
 	})
 	assert.Equal(t, 1, a.payments())
+}
+
+func TestHooksOfARolledBackSavepointDoNotRun(t *testing.T) {
+	a := newApp(t)
+	var ran []string
+	a.first("k", func(ctx context.Context) ([]byte, error) {
+		hook := func(name string) { AfterCommit(ctx, func(context.Context) { ran = append(ran, name) }) }
+		hook("before")
+		for _, end := range []error{errWork, nil} {
+			require.ErrorIs(t, pgx.BeginFunc(ctx, DB(ctx, a.pool), func(tx pgx.Tx) error {
+				hook("outer")
+				require.NoError(t, pgx.BeginFunc(ctx, tx, func(pgx.Tx) error { hook("inner"); return nil }))
+				return end
+			}), end)
+		}
+		hook("after")
+		return nil, nil
+	})
+	assert.Equal(t, []string{"before", "outer", "inner", "after"}, ran)
+}
+
+func TestBeginOutlastsTheIdleTimeout(t *testing.T) {
+	a := newApp(t)
+	a.Runner = &idemstore.ClaimFirst{Store: a.Store}
+	_, err := a.run("k", func(ctx context.Context) ([]byte, error) {
+		tx, err := Begin(ctx, a.pool)
+		require.NoError(t, err)
+		_, err = tx.Exec(ctx, "SET LOCAL idle_in_transaction_session_timeout = 20")
+		require.NoError(t, err)
+		require.Eventually(t, func() bool { return a.count("pg_stat_activity WHERE pid = $1", tx.Conn().PgConn().PID()) == 0 }, time.Minute, 10*time.Millisecond)
+		return nil, tx.Commit(ctx)
+	})
+	require.Error(t, err)
+	a.first("k", a.pay)
 }

@@ -136,7 +136,8 @@ func (g *groupCommitter) writeInGroup(ctx context.Context, w claimWrite) (groupO
 
 // isUnexpected tells a group's error from those that contention and lost connections cause.
 func isUnexpected(err error) bool {
-	return err != nil && sqlState(err) != lockNotAvailable && !sqlcommon.IsConflict(err) && !sqlcommon.IsUnreachable(err)
+	return err != nil && sqlState(err) != lockNotAvailable && !sqlcommon.IsConflict(err) &&
+		!sqlcommon.IsUnreachable(err) && !sqlcommon.IsReadOnly(err)
 }
 
 // send writes one group.

@@ -3,6 +3,8 @@ package pgstore
 import (
 	"context"
 	"net"
+	"strconv"
+	"sync"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -10,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
 	"github.com/idem-go/idem/internal/testproxy"
@@ -46,4 +49,19 @@ func TestInboxAndOnce(t *testing.T) {
 			return first
 		},
 	})
+}
+
+func TestHotRowRejectsNoMessage(t *testing.T) {
+	a := newApp(t)
+	a.exec("INSERT INTO payments (note) VALUES ('')")
+	handle := idemstore.Inbox(a.InTx(pgx.TxOptions{IsoLevel: pgx.RepeatableRead}), "billing", func(ctx context.Context, _ *inboxtest.Delivery) error {
+		_, err := DB(ctx, a.pool).Exec(ctx, a.sql("UPDATE %s.payments SET note = note || 'x'"))
+		return err
+	})
+	var workers sync.WaitGroup
+	for i := range 40 {
+		workers.Go(func() { inboxtest.Receive(handle, strconv.Itoa(i), nil) })
+	}
+	workers.Wait()
+	require.Equal(t, 1, a.count("payments WHERE length(note) = 40"))
 }

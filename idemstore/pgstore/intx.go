@@ -9,7 +9,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/errkind"
 )
 
 // InTx returns a Runner that does the work in a transaction, and keeps the claim and the
@@ -62,13 +64,13 @@ func (r *inTx) Window() time.Duration { return r.window }
 // Run implements [idemstore.Runner].
 func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
 	if keep <= 0 {
-		return nil, fmt.Errorf("pgstore: keep is %v, but must be greater than 0", keep)
+		return nil, errkind.New(idem.ErrInvalidOption, "pgstore: keep is %v, but must be greater than 0", keep)
 	}
 	c.Token = idemstore.NewToken()
 	if outer := transactionOn(ctx, r.pool); outer != nil {
 		return r.runInside(ctx, outer, c, keep, work)
 	}
-	conn, err := r.pool.Acquire(ctx)
+	conn, err := r.acquire(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("pgstore: no connection: %w", err)
 	}
@@ -91,29 +93,56 @@ func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, w
 // runInside does the work in the transaction that ctx is in already, under a savepoint.
 func (r *inTx) runInside(ctx context.Context, outer *transaction, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
 	t := &transaction{store: r.Store, runner: r, claim: c, outer: outer, isSavepoint: true, pg: outer.pg}
-	detached := context.WithoutCancel(ctx) // for what must not end with the request
-	err := pgx.BeginFunc(detached, outer.managed, func(savepoint pgx.Tx) error {
-		t.managed = &managedTx{Tx: savepoint, owner: t}
-		defer t.advance(phaseEnding)
-		if t.claims() {
-			if err := t.scanClaim(savepoint.QueryRow(ctx, r.sql.begin, t.beginArgs(keep)...)); err != nil {
-				return err
-			}
-		}
-		result, err := work(t.startWork(ctx))
-		if err == nil && t.claims() {
-			_, err = savepoint.Exec(detached, r.sql.finish, t.finishArgs(result)...)
-		}
-		return err
-	})
+	err := t.runInSavepoint(ctx, keep, work)
 	if err == nil {
 		outer.after(t.markCommitted()...)
 		return nil, nil
 	}
 	if errors.Is(err, idemstore.ErrRunning) {
+		ctx, cancel := context.WithTimeout(ctx, time.Duration(r.timeout))
+		defer cancel()
 		if rec, found, _ := scanRecord(c.ID, outer.managed.QueryRow(ctx, r.sql.lookup, c.ID[:])); found {
 			return rec.Answer(c)
 		}
 	}
-	return nil, err
+	return nil, t.setup.AddTo(err)
+}
+
+// runInSavepoint claims, does the work, and releases the savepoint or rolls it back.
+func (t *transaction) runInSavepoint(ctx context.Context, keep time.Duration, work func(context.Context) ([]byte, error)) error {
+	s := t.store
+	var savepoint pgx.Tx
+	err := s.detached(ctx, func(ctx context.Context) (err error) {
+		savepoint, err = t.outer.managed.Begin(ctx)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	t.managed = &managedTx{Tx: savepoint, owner: t}
+	defer func() {
+		t.advance(phaseEnding)
+		_ = s.detached(ctx, savepoint.Rollback) // if it fails, so does the outer commit
+	}()
+	if t.claims() {
+		err := s.timeout.Do(ctx, func(ctx context.Context) error {
+			return t.scanClaim(savepoint.QueryRow(ctx, s.sql.begin, t.beginArgs(keep)...))
+		})
+		if err != nil {
+			return err
+		}
+	}
+	result, err := work(t.startWork(ctx))
+	if err != nil {
+		return err
+	}
+	t.advance(phaseEnding)
+	return s.detached(ctx, func(ctx context.Context) error {
+		if t.claims() {
+			if _, err := savepoint.Exec(ctx, s.sql.finish, t.finishArgs(result)...); err != nil {
+				return err
+			}
+		}
+		return savepoint.Commit(ctx)
+	})
 }

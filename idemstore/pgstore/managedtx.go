@@ -15,8 +15,9 @@ var errNotYours = errors.New("pgstore: the transaction ends when the work return
 // into the next transaction on the connection.
 type managedTx struct {
 	pgx.Tx
-	owner     *transaction
-	savepoint bool // begun by the work, which may end it
+	owner       *transaction
+	savepoint   bool // begun by the work, which may end it
+	hooksBefore int  // how many hooks of AfterCommit are older than the savepoint
 }
 
 // closedTx is a transaction whose methods return pgx.ErrTxClosed.
@@ -55,8 +56,14 @@ func (tx *managedTx) leave(ctx context.Context, err error) {
 // Commit commits a savepoint. The transaction isn't the work's to commit.
 func (tx *managedTx) Commit(ctx context.Context) error { return tx.end(ctx, pgx.Tx.Commit) }
 
-// Rollback is like Commit.
-func (tx *managedTx) Rollback(ctx context.Context) error { return tx.end(ctx, pgx.Tx.Rollback) }
+// Rollback is like Commit. It drops the hooks that were added in the savepoint.
+func (tx *managedTx) Rollback(ctx context.Context) error {
+	err := tx.end(ctx, pgx.Tx.Rollback)
+	if err == nil {
+		tx.owner.keepHooks(tx.hooksBefore)
+	}
+	return err
+}
 
 func (tx *managedTx) end(ctx context.Context, how func(pgx.Tx, context.Context) error) (err error) {
 	if !tx.savepoint {
@@ -73,7 +80,7 @@ func (tx *managedTx) Begin(ctx context.Context) (_ pgx.Tx, err error) {
 	if err != nil {
 		return nil, err
 	}
-	return &managedTx{Tx: inner, owner: tx.owner, savepoint: true}, nil
+	return &managedTx{Tx: inner, owner: tx.owner, savepoint: true, hooksBefore: tx.owner.countHooks()}, nil
 }
 
 // Exec is that of pgx.Tx, as are the methods below.

@@ -63,8 +63,7 @@ func (o *Outbox) Enqueue(ctx context.Context, tx pgx.Tx, msgs ...idemoutbox.Mess
 		return errors.New("pgstore: Enqueue got a nil transaction; pgstore.Tx returns one only under InTx, for the same pool")
 	}
 	err := o.table.Enqueue(ctx, msgs, func(sql string, args []any) error {
-		_, err := tx.Exec(ctx, sql, args...)
-		return err
+		return o.store.execInWork(ctx, tx, sql, args)
 	})
 	if err == nil && len(msgs) > 0 {
 		AfterCommit(ctx, func(context.Context) { idemoutbox.WakeStore(o) })

@@ -45,8 +45,10 @@ type transaction struct {
 	isSavepoint bool          // of outer
 	conn        *pgxpool.Conn // nil for a savepoint, and after the connection was released
 	pg          *pgconn.PgConn
+	connLost    bool       // the rollback has found it closed
 	ctid        pgtype.TID // of the claim's row
 	managed     *managedTx
+	setup       sqlcommon.SetupFault
 
 	callCanceled atomic.Bool // a statement of the work may be missing, since its context had ended
 	connShared   atomic.Bool // the work may still use the connection, so the pool must not get it
@@ -89,14 +91,14 @@ func (t *transaction) begin(ctx context.Context, keep time.Duration) error {
 	if t.runner.ahead != nil {
 		t.runner.ahead(ctx, &b)
 	}
-	results := t.conn.SendBatch(ctx, &b)
-	t.managed = &managedTx{owner: t, Tx: results.Tx()}
-	err := results.Close()
-	switch {
-	case refused != nil:
-		return refused
-	case err != nil:
-		return t.store.wrapError("begin", err)
+	err := t.store.timeout.Do(ctx, func(ctx context.Context) error {
+		results := t.conn.SendBatch(ctx, &b)
+		t.managed = &managedTx{owner: t, Tx: results.Tx()}
+		err := t.store.wrapError("begin", results.Close())
+		return cmp.Or(refused, err)
+	})
+	if err != nil {
+		return err
 	}
 	return ctx.Err()
 }
@@ -130,26 +132,30 @@ func (t *transaction) commit(ctx context.Context, result []byte) error {
 	case t.pg.TxStatus() == statusFailed, t.pg.IsClosed(), t.callCanceled.Load():
 		return errAborted
 	}
-	ctx, cancel := sqlcommon.Detach(ctx)
-	defer cancel()
 	var b pgx.Batch
 	if t.claims() {
 		b.Queue(t.store.sql.finish, t.finishArgs(result)...)
 	}
 	b.Queue(cmp.Or(t.runner.opts.CommitQuery, "commit"))
 	t.advance(phaseCommitSent)
-	err := t.conn.SendBatch(ctx, &b).Close()
+	err := t.send(ctx, &b)
 	if sqlState(err) == divisionByZero && t.pg.TxStatus() == statusFailed {
 		return errEnded // the claim's row is gone
 	}
 	return t.store.wrapError("commit", err)
 }
 
+// send sends the statements that end the transaction.
+func (t *transaction) send(ctx context.Context, b *pgx.Batch) error {
+	return t.store.detached(ctx, func(ctx context.Context) error { return t.conn.SendBatch(ctx, b).Close() })
+}
+
 // resolveFailure ends a transaction that has failed with cause. The claim tells what became of it.
 func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemstore.Record, error) {
 	workBegan := t.reached(phaseWorking)
-	failure := sqlcommon.Failure{Claim: t.claim, Cause: cause}
+	failure := sqlcommon.Failure{Claim: t.claim, Cause: t.setup.AddTo(cause)}
 	rec, found, connErr := t.rollback(ctx)
+	sqlcommon.DiscardReadOnly(ctx, t.store, cause)
 	if connErr != nil && t.claims() {
 		rec, found = t.lookupInPool(ctx)
 	}
@@ -157,8 +163,8 @@ func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemsto
 		failure.Stored = &rec
 	}
 	// A connection that still works has reported the outcome of its COMMIT.
-	failure.CommitSent = t.reached(phaseCommitSent) && (connErr != nil || found)
-	failure.Unavailable = workBegan && sqlcommon.IsDisconnect(connErr) && !t.callCanceled.Load() && !sqlcommon.IsTimeout(cause)
+	failure.CommitSent = t.reached(phaseCommitSent) && (found || t.connLost && !sqlcommon.IsCommitRefused(cause))
+	failure.Unavailable = workBegan && sqlcommon.IsUnavailable(cause, t.connLost)
 	before, err := failure.Resolve(ctx)
 	if before == nil && err == nil {
 		t.committed(ctx)
@@ -170,9 +176,7 @@ func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemsto
 // have been made, the hooks depend on the result, so it doesn't end with the request.
 func (t *transaction) lookupInPool(ctx context.Context) (idemstore.Record, bool) {
 	if t.reached(phaseCommitSent) {
-		detached, cancel := sqlcommon.Detach(ctx)
-		defer cancel()
-		ctx = detached
+		ctx = context.WithoutCancel(ctx)
 	}
 	rec, found, _ := t.store.Lookup(ctx, t.claim.ID) // after an error, the cause of the failure stands
 	return rec, found
@@ -189,20 +193,22 @@ func (t *transaction) rollback(ctx context.Context) (rec idemstore.Record, found
 		t.connShared.Store(true)
 		return rec, false, errInUse
 	}
-	ctx, cancel := sqlcommon.Detach(ctx)
-	defer cancel()
 	var b pgx.Batch
 	switch t.pg.TxStatus() {
 	case statusActive:
 		b.Queue("rollback")
 	case statusFailed: // in which the look-up can't be prepared
-		_, _ = t.conn.Exec(ctx, "rollback")
+		_ = t.store.detached(ctx, func(ctx context.Context) error {
+			_, err := t.conn.Exec(ctx, "rollback")
+			return err
+		})
 	}
 	b.Queue(t.store.sql.lookup, t.claim.ID[:]).QueryRow(func(row pgx.Row) (err error) {
 		rec, found, err = scanRecord(t.claim.ID, row)
 		return err
 	})
-	err = t.conn.SendBatch(ctx, &b).Close()
+	err = t.send(ctx, &b)
+	t.connLost = t.pg.IsClosed()
 	return rec, found, err
 }
 

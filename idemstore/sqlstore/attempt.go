@@ -5,11 +5,11 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	"github.com/idem-go/idem/internal/ctxvalue"
 )
 
 // attempt is one Run.
@@ -38,48 +38,66 @@ func (a *attempt) run(ctx context.Context) (*idemstore.Record, error) {
 		defer a.store.running.Delete(a.claim.ID)
 	}
 	defer a.freeAbandoned(ctx)
-	if err := a.runner.transact(ctx, a.runInTx); err != nil {
+	if err := a.runner.transact(ctx, func(t *transaction) error { return a.runInTx(ctx, t) }); err != nil {
 		return a.resolveFailure(ctx, err)
 	}
 	return nil, nil
 }
 
 // runInTx claims, does the work, and writes its result. Begin may call it more than once.
-func (a *attempt) runInTx(ctx context.Context, tx Tx) error {
+// Once the work has begun, nothing ends with ctx.
+func (a *attempt) runInTx(ctx context.Context, t *transaction) error {
 	a.readyToCommit = false
+	detached := context.WithoutCancel(ctx)
+	if err := a.checkTx(ctx, t); err != nil {
+		return err
+	}
 	if a.claims() && a.store.dialect.sessionLocks {
-		lock, err := a.lock(ctx, tx)
+		lock, err := a.lock(ctx, t)
 		if err != nil {
 			return err
 		}
-		defer a.unlock(ctx, tx, lock)
+		defer a.unlock(detached, t, lock)
 	}
-	if err := a.writeClaim(ctx, tx); err != nil {
+	if err := a.writeClaim(ctx, t); err != nil {
 		return err
 	}
-	result, err := a.callWork(ctx, tx)
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	result, err := a.callWork(t.ctx, t.Tx)
 	if err == nil {
-		err = a.writeResult(ctx, tx, result)
+		err = a.writeResult(detached, t, result)
 	}
 	a.readyToCommit = err == nil
-	// The work's error may be about a connection to something else.
-	a.disconnected = sqlcommon.IsDisconnect(err) && isDisconnected(ctx, tx)
+	a.disconnected = err != nil && t.isLost(detached)
 	return err
 }
 
-func isDisconnected(ctx context.Context, tx Tx) bool {
-	ctx, cancel := sqlcommon.Detach(ctx)
-	defer cancel()
-	return sqlcommon.IsDisconnect(execScript(ctx, tx, "SELECT 1"))
+// checkTx fails if the caller has gone, or if Begin has passed something else than a transaction.
+func (a *attempt) checkTx(ctx context.Context, t *transaction) error {
+	if _, plain := t.Tx.(*sql.Tx); plain || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	_, err := send(ctx, t, func(ctx context.Context, tx Tx) (struct{}, error) {
+		return struct{}{}, a.store.dialect.requireTx(ctx, tx)
+	})
+	return err
+}
+
+// write runs a statement that writes the claim, and reports whether it did.
+func (a *attempt) write(ctx context.Context, t *transaction, stmt statement, result []byte) (bool, error) {
+	v := valuesOf(a.claim, true, result, a.keep)
+	return send(ctx, t, func(ctx context.Context, tx Tx) (bool, error) { return a.store.exec(ctx, tx, stmt, v) })
 }
 
 // writeClaim returns ErrRunning if there is a claim already, even if its work is done: the lookup
 // tells.
-func (a *attempt) writeClaim(ctx context.Context, tx Tx) error {
+func (a *attempt) writeClaim(ctx context.Context, t *transaction) error {
 	if !a.claims() {
-		return a.setSavepoint(ctx, tx)
+		return a.setSavepoint(ctx, t)
 	}
-	won, err := a.store.exec(ctx, tx, a.store.sql.begin, valuesOf(a.claim, true, nil, a.keep))
+	won, err := a.write(ctx, t, a.store.sql.begin, nil)
 	switch {
 	case sqlcommon.IsConflict(err):
 		return fmt.Errorf("%w: %w", idemstore.ErrRunning, err)
@@ -102,11 +120,11 @@ func (a *attempt) callWork(ctx context.Context, tx Tx) ([]byte, error) {
 	return a.work(context.WithValue(ctx, scopeKey{}, a.scope))
 }
 
-func (a *attempt) writeResult(ctx context.Context, tx Tx, result []byte) error {
+func (a *attempt) writeResult(ctx context.Context, t *transaction, result []byte) error {
 	if !a.claims() {
-		return a.checkSavepoint(ctx, tx)
+		return a.checkSavepoint(ctx, t)
 	}
-	written, err := a.store.exec(ctx, tx, a.store.sql.finish, valuesOf(a.claim, true, result, a.keep))
+	written, err := a.write(ctx, t, a.store.sql.finish, result)
 	switch {
 	case errors.Is(err, sql.ErrTxDone):
 		return fmt.Errorf("%w: %w", errEnded, err)
@@ -118,52 +136,50 @@ func (a *attempt) writeResult(ctx context.Context, tx Tx, result []byte) error {
 
 // setSavepoint stands in for the claim of work without an ID. Like the claim's row, the savepoint
 // is gone if the database has rolled back and the work has gone on.
-func (a *attempt) setSavepoint(ctx context.Context, tx Tx) error {
+func (a *attempt) setSavepoint(ctx context.Context, t *transaction) error {
 	if !a.runner.usesSavepoint {
 		return nil
 	}
-	return a.store.wrapError("begin", execScript(ctx, tx, "SAVEPOINT idem_work"))
+	return a.store.wrapError("begin", t.exec(ctx, "SAVEPOINT idem_work"))
 }
 
-func (a *attempt) checkSavepoint(ctx context.Context, tx Tx) error {
+func (a *attempt) checkSavepoint(ctx context.Context, t *transaction) error {
 	if !a.runner.usesSavepoint {
-		return nil
+		return a.checkConnection(ctx, t)
 	}
-	err := execScript(ctx, tx, "RELEASE SAVEPOINT idem_work")
+	err := t.exec(ctx, "RELEASE SAVEPOINT idem_work")
 	if errors.Is(err, sql.ErrTxDone) || sqlcommon.MySQLNumber(err) == mysqlNoSuchSavepoint {
 		return fmt.Errorf("%w: %w", errEnded, err)
 	}
 	return a.store.wrapError("commit", err)
 }
 
-// resolveFailure ends an attempt that has failed with cause. The claim tells what became of it.
-func (a *attempt) resolveFailure(ctx context.Context, cause error) (*idemstore.Record, error) {
-	workBegan := a.scope != nil
-	if workBegan {
-		detached, cancel := sqlcommon.Detach(ctx)
-		defer cancel()
-		ctx = detached
+// checkConnection finds a connection that was lost before the COMMIT of work without an ID. The
+// error of the COMMIT might not tell that, and a ClaimFirst around it would take the work for done.
+func (a *attempt) checkConnection(ctx context.Context, t *transaction) error {
+	if _, underClaimFirst := ctxvalue.Get[any](ctx, ctxvalue.ClaimFirstKey{}); !underClaimFirst {
+		return nil
 	}
-	failure := sqlcommon.Failure{Claim: a.claim, Cause: cause}
-	var lookupErr error
-	if a.claims() {
-		lookupErr = a.runner.aside(ctx, func(ctx context.Context, tx Tx) (err error) {
-			failure.Stored, err = a.store.lookup(ctx, tx, a.claim.ID)
-			return err
-		})
-		failure.CommitSent = a.readyToCommit && !isCommitRefused(cause)
-	} else {
-		failure.CommitSent = a.readyToCommit && sqlcommon.IsDisconnect(cause)
+	if err := t.exec(ctx, "SELECT 1"); !errors.Is(err, sql.ErrTxDone) { // which is for Begin to judge
+		return a.store.wrapError("commit", err)
 	}
-	failure.Unavailable = workBegan && (a.disconnected && !sqlcommon.IsTimeout(cause) || sqlcommon.IsUnreachable(lookupErr))
-	return failure.Resolve(ctx)
+	return nil
 }
 
-// isCommitRefused reports whether the database has said that it won't commit, because of a conflict,
-// a deferred constraint or a trigger.
-func isCommitRefused(err error) bool {
-	const classConstraint, classRaised = "23", "P0"
-	state := sqlcommon.SQLState(err)
-	return sqlcommon.IsConflict(err) || strings.HasPrefix(state, classConstraint) || strings.HasPrefix(state, classRaised) ||
-		strings.Contains(err.Error(), "FOREIGN KEY constraint failed") // SQLite
+// resolveFailure ends an attempt that has failed with cause. The claim tells what became of it.
+func (a *attempt) resolveFailure(ctx context.Context, cause error) (*idemstore.Record, error) {
+	failure := sqlcommon.Failure{Claim: a.claim, Cause: cause}
+	if workBegan := a.scope != nil; workBegan {
+		ctx = context.WithoutCancel(ctx)
+		lostAtCommit := a.readyToCommit && (sqlcommon.IsDisconnect(cause) || errors.Is(cause, sqlcommon.ErrNoResponse))
+		failure.Cause = a.scope.setup.AddTo(cause)
+		// Without a claim no retry can settle a doubt, so an error of Begin's own counts as a rollback.
+		failure.CommitSent = (lostAtCommit || a.readyToCommit && a.claims()) && !sqlcommon.IsCommitRefused(cause)
+		failure.Unavailable = sqlcommon.IsUnavailable(cause, a.disconnected || lostAtCommit)
+	}
+	sqlcommon.DiscardReadOnly(ctx, a.store, cause)
+	if a.claims() {
+		failure.Stored, _ = a.store.lookupIn(ctx, a.runner.aside, a.claim.ID) // after an error, cause stands
+	}
+	return failure.Resolve(ctx)
 }

@@ -57,15 +57,15 @@ func (s *Store) Forget(ctx context.Context, id idemstore.ID) (bool, error) {
 
 // Lookup returns the claim of that ID.
 func (s *Store) Lookup(ctx context.Context, id idemstore.ID) (idemstore.Record, bool, error) {
-	var rec *idemstore.Record
-	err := s.standalone(ctx, func(tx Tx) (err error) {
-		rec, err = s.lookup(ctx, tx, id)
-		return err
-	})
+	rec, err := s.lookupIn(ctx, s.standalone, id)
 	if err != nil || rec == nil {
 		return idemstore.Record{}, false, s.wrapError("look-up", err)
 	}
 	return *rec, true, nil
+}
+
+func (s *Store) lookupIn(ctx context.Context, begin Begin, id idemstore.ID) (*idemstore.Record, error) {
+	return callIn(ctx, s.timeout, begin, func(ctx context.Context, tx Tx) (*idemstore.Record, error) { return s.lookup(ctx, tx, id) })
 }
 
 // lookup returns nil if there is no claim of that ID.

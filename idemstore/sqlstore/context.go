@@ -59,6 +59,9 @@ func TxFrom(ctx context.Context, db *sql.DB) (tx *sql.Tx, ok bool) {
 // has been committed, and never if it isn't. Outside of one it calls fn at once. The response isn't
 // sent before fn returns, and the context of fn doesn't end with the request.
 //
+// database/sql doesn't show savepoints, so rolling one back doesn't drop fn. Call AfterCommit when
+// the savepoint, or the ORM's nested transaction, has succeeded.
+//
 // A process that dies after the commit doesn't call fn. What must happen belongs in the
 // transaction, in an outbox for example.
 func AfterCommit(ctx context.Context, fn func(context.Context)) {
@@ -76,6 +79,7 @@ type txScope struct {
 	outer   *txScope        // what the context of Run belonged to
 	workCtx context.Context // ends when the work returns
 	used    atomic.Bool     // the work has asked for tx
+	setup   sqlcommon.SetupFault
 
 	mu        sync.Mutex // protects what follows
 	committed bool

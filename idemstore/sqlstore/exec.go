@@ -64,32 +64,52 @@ func rowsAffected(r sql.Result) (bool, error) {
 }
 
 // execStandalone is exec outside of the caller's transactions.
-func (s *Store) execStandalone(ctx context.Context, verb string, stmt statement, v values) (won bool, err error) {
-	err = s.standalone(ctx, func(tx Tx) (err error) {
-		won, err = s.exec(ctx, tx, stmt, v)
-		return err
-	})
+func (s *Store) execStandalone(ctx context.Context, verb string, stmt statement, v values) (bool, error) {
+	won, err := callIn(ctx, s.timeout, s.standalone, func(ctx context.Context, tx Tx) (bool, error) { return s.exec(ctx, tx, stmt, v) })
 	return won && err == nil, s.wrapError(verb, err)
+}
+
+// callIn runs statements of the store's own under begin, and abandons them after the timeout.
+func callIn[T any](ctx context.Context, timeout sqlcommon.Timeout, begin Begin, statements func(context.Context, Tx) (T, error)) (T, error) {
+	return sqlcommon.Call(ctx, timeout, func(ctx context.Context) (value T, err error) {
+		err = begin(ctx, func(ctx context.Context, tx Tx) (err error) {
+			value, err = statements(ctx, tx)
+			return err
+		})
+		return value, err
+	})
+}
+
+// execInWork sends a statement of idem's own in the caller's transaction.
+func (s *Store) execInWork(ctx context.Context, tx Tx, text string, args []any) error {
+	setup := new(sqlcommon.SetupFault)
+	if scope := openScope(ctx, nil); scope != nil {
+		setup = &scope.setup
+	}
+	_, err := sqlcommon.Call(ctx, s.timeout, func(ctx context.Context) (sql.Result, error) { return tx.ExecContext(ctx, text, args...) })
+	return setup.Note(err)
 }
 
 // standalone commits the one statement that run sends, and retries it after a conflict. Without
 // autocommit that takes a transaction, for a read too: it would leave its snapshot on the connection.
-func (s *Store) standalone(ctx context.Context, run func(Tx) error) error {
+func (s *Store) standalone(ctx context.Context, run func(context.Context, Tx) error) error {
 	pool, err := s.poolSession(ctx)
 	if err != nil {
 		return err
 	}
 	return sqlcommon.RetryConflicts(ctx, func() error {
-		if pool.autocommit {
-			return run(s.db)
-		}
-		return s.commit(ctx, sql.LevelDefault, run)
+		return withConn(ctx, s.db, func(conn *sql.Conn) error {
+			if pool.autocommit {
+				return run(ctx, conn)
+			}
+			return runTx(ctx, conn, nil, func(tx Tx) error { return run(ctx, tx) })
+		})
 	})
 }
 
-// commit calls run in a transaction of its own.
-func (s *Store) commit(ctx context.Context, level sql.IsolationLevel, run func(Tx) error) error {
-	return runTx(ctx, s.db, &sql.TxOptions{Isolation: level}, run)
+// maintain is the [Begin] for statements that create or scan the table.
+func (s *Store) maintain(ctx context.Context, run func(context.Context, Tx) error) error {
+	return runTx(ctx, s.db, &sql.TxOptions{Isolation: s.dialect.maintenanceLevel}, func(tx Tx) error { return run(ctx, tx) })
 }
 
 // txBeginner is a *sql.DB or a *sql.Conn.

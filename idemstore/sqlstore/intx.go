@@ -4,17 +4,18 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 	"time"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/errkind"
 )
 
 var (
 	errEnded = errors.New("sqlstore: the transaction ended before the work did: the database rolled it back after an error " +
 		"that the work ignored (a deadlock, a time limit), or the work ended it itself; later statements may be committed without the claim")
-	errNested = errors.New("sqlstore: a Run inside the work of another one would be committed alone; do both in one Run")
-	errUnused = errors.New("sqlstore: the function given to InTx didn't call the work")
+	errNested = errkind.New(idem.ErrInvalidOption, "sqlstore: a Run inside the work of another one would be committed alone; do both in one Run")
+	errUnused = errkind.New(idem.ErrInvalidOption, "sqlstore: the function given to InTx didn't call the work")
 )
 
 // Begin begins a transaction, calls work with it, and commits if work returns nil. If work
@@ -22,6 +23,9 @@ var (
 //
 // The context of work is derived from ctx. What Begin adds to it, such as the transaction,
 // is there for the endpoint.
+//
+// Begin runs in a goroutine of its own, and sees a panic of the work as an error. It is abandoned
+// if it takes longer than [WithCallTimeout] before or after the work.
 type Begin = func(ctx context.Context, work func(ctx context.Context, tx Tx) error) error
 
 // InTx returns a Runner that does the work in a transaction of begin, and keeps the claim
@@ -40,9 +44,15 @@ type Begin = func(ctx context.Context, work func(ctx context.Context, tx Tx) err
 // write on SQLite, rolls back the whole transaction with its claim, and each later statement
 // commits alone.
 func (s *Store) InTx(begin Begin) idemstore.Runner {
-	r := &inTx{Store: s, begin: begin}
-	r.aside = r.transact
-	return r
+	aside := func(ctx context.Context, do func(context.Context, Tx) error) error {
+		return begin(ctx, func(ctx context.Context, tx Tx) error {
+			if err := s.dialect.requireTx(ctx, tx); err != nil {
+				return err
+			}
+			return do(ctx, tx)
+		})
+	}
+	return &inTx{Store: s, begin: begin, aside: aside}
 }
 
 // InSQLTx is [Store.InTx] with transactions that it begins on the store's pool. opts may be nil.
@@ -62,9 +72,7 @@ func (s *Store) InSQLTx(opts *sql.TxOptions) idemstore.Runner {
 			}
 			return runTx(ctx, s.db, opts, run)
 		},
-		aside: func(ctx context.Context, do func(context.Context, Tx) error) error {
-			return s.standalone(ctx, func(tx Tx) error { return do(ctx, tx) })
-		},
+		aside: s.standalone,
 	}
 }
 
@@ -85,7 +93,7 @@ func (r *inTx) Window() time.Duration { return r.window }
 func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
 	switch {
 	case keep <= 0:
-		return nil, fmt.Errorf("sqlstore: keep is %v, but must be greater than 0", keep)
+		return nil, errkind.New(idem.ErrInvalidOption, "sqlstore: keep is %v, but must be greater than 0", keep)
 	case r.isInside(ctx):
 		return nil, errNested
 	}
@@ -105,37 +113,4 @@ func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, w
 		hook(context.WithoutCancel(ctx))
 	}
 	return nil, nil
-}
-
-// transact calls do in a transaction. Waiting for a connection ends with ctx, but a
-// transaction that has begun doesn't: a caller that hangs up is one that will try again.
-func (r *inTx) transact(ctx context.Context, do func(context.Context, Tx) error) error {
-	detached, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
-	stop := context.AfterFunc(ctx, cancel)
-	defer stop()
-	called := false
-	var doErr error
-	beginErr := r.begin(detached, func(txCtx context.Context, tx Tx) error {
-		stop()
-		called, doErr = true, ctx.Err()
-		if doErr == nil {
-			doErr = r.dialect.requireTx(txCtx, tx)
-		}
-		if doErr == nil {
-			doErr = do(txCtx, tx)
-		}
-		return doErr
-	})
-	switch {
-	case doErr != nil: // whatever begin makes of it
-		return doErr
-	case called:
-		return beginErr
-	case beginErr == nil:
-		return errUnused
-	case ctx.Err() != nil:
-		return ctx.Err()
-	}
-	return fmt.Errorf("sqlstore: begin: %w", beginErr)
 }

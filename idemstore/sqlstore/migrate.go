@@ -20,7 +20,8 @@ const createAttempts = 3
 // warning for a missing index or another column type. On PostgreSQL without WithSchema it also warns
 // if pgstore, whose default is the schema public, would use another table.
 func (s *Store) Migrate(ctx context.Context) error {
-	if err := s.migrate(ctx); err != nil {
+	_, err := sqlcommon.Call(ctx, s.timeout, func(ctx context.Context) (struct{}, error) { return struct{}{}, s.migrate(ctx) })
+	if err != nil {
 		return fmt.Errorf("sqlstore: migrate %s: %w", s.table, err)
 	}
 	return nil
@@ -40,7 +41,7 @@ func (s *Store) migrate(ctx context.Context) (err error) {
 		if len(columns) > 0 {
 			return s.checkTable(ctx, columns)
 		}
-		err = s.commit(ctx, s.dialect.maintenanceLevel, func(tx Tx) error { return s.dialect.createTable(s, ctx, tx) })
+		err = s.maintain(ctx, func(ctx context.Context, tx Tx) error { return s.dialect.createTable(s, ctx, tx) })
 		if err == nil {
 			return nil
 		}
@@ -51,7 +52,7 @@ func (s *Store) migrate(ctx context.Context) (err error) {
 // readColumns returns nothing if the table is missing.
 func (s *Store) readColumns(ctx context.Context) (columns []sqlcommon.Column, err error) {
 	args := s.sql.columns.args(values{"table": s.table, "schema": sql.NullString{String: s.schema, Valid: s.schema != ""}})
-	err = s.standalone(ctx, func(tx Tx) error {
+	err = s.standalone(ctx, func(ctx context.Context, tx Tx) error {
 		columns = nil
 		return scanRows(ctx, tx, s.sql.columns.text, args, func(rows *sql.Rows) error {
 			var c sqlcommon.Column

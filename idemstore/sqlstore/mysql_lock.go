@@ -42,20 +42,23 @@ func (s *Store) lockName(conn *session, id idemstore.ID) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// tryLock returns 0 if it has taken the lock, else the holder's number, or -1 after losing a race.
+// try returns 0 if it has taken the lock, else the holder's number, or -1 after losing a race.
 // GET_LOCK alone would succeed for a lock that was abandoned on this very connection.
-const tryLock = "SELECT COALESCE(CAST(IS_USED_LOCK(?) AS SIGNED), IF(GET_LOCK(?, 0), 0, -1))"
+func (l sessionLock) try(ctx context.Context, tx Tx) (holder int64, err error) {
+	err = scanRow(ctx, tx, "SELECT COALESCE(CAST(IS_USED_LOCK(?) AS SIGNED), IF(GET_LOCK(?, 0), 0, -1))", []any{l.name, l.name}, &holder)
+	return holder, err
+}
 
 // lock takes the claim's lock, or returns ErrRunning.
-func (a *attempt) lock(ctx context.Context, tx Tx) (sessionLock, error) {
-	conn, err := readSession(ctx, tx)
+func (a *attempt) lock(ctx context.Context, t *transaction) (sessionLock, error) {
+	conn, err := send(ctx, t, readSession)
 	if err != nil {
 		return sessionLock{}, a.store.wrapError("lock", err)
 	}
 	for id := a.claim.ID; ; {
 		mine := sessionLock{id: id, name: a.store.lockName(conn, id), holder: conn.connection}
 		existing := mine
-		if err := scanRow(ctx, tx, tryLock, []any{mine.name, mine.name}, &existing.holder); err != nil {
+		if existing.holder, err = send(ctx, t, mine.try); err != nil {
 			a.abandoned = append(a.abandoned, mine) // the server may have granted it
 			return sessionLock{}, a.store.wrapError("lock", err)
 		}
@@ -66,7 +69,7 @@ func (a *attempt) lock(ctx context.Context, tx Tx) (sessionLock, error) {
 		if slices.Contains(a.abandoned, existing) { // Begin has begun anew
 			continue
 		}
-		abandoned, err := a.store.hasMark(ctx, tx, id)
+		abandoned, err := send(ctx, t, func(ctx context.Context, tx Tx) (bool, error) { return a.store.hasMark(ctx, tx, id) })
 		if err != nil {
 			return sessionLock{}, a.store.wrapError("lock", err)
 		}
@@ -85,10 +88,8 @@ func (s *Store) hasMark(ctx context.Context, tx Tx, id idemstore.ID) (exists boo
 }
 
 // unlock is the last statement of the transaction.
-func (a *attempt) unlock(ctx context.Context, tx Tx, l sessionLock) {
-	ctx, cancel := sqlcommon.Detach(ctx)
-	defer cancel()
-	_, err := tx.ExecContext(ctx, "DO RELEASE_LOCK(?)", l.name)
+func (a *attempt) unlock(ctx context.Context, t *transaction, l sessionLock) {
+	err := t.exec(ctx, "DO RELEASE_LOCK(?)", l.name)
 	if err != nil && !sqlcommon.IsDisconnect(err) { // a lock ends with its connection
 		a.abandoned = append(a.abandoned, l)
 	}
@@ -97,23 +98,22 @@ func (a *attempt) unlock(ctx context.Context, tx Tx, l sessionLock) {
 // freeAbandoned frees the claim's ID for a retry, after the transaction has ended.
 func (a *attempt) freeAbandoned(ctx context.Context) {
 	for _, l := range a.abandoned {
-		detached, cancel := sqlcommon.Detach(ctx)
-		err := a.runner.aside(detached, func(ctx context.Context, tx Tx) error { return a.store.freeLock(ctx, tx, l) })
-		cancel()
-		if err != nil {
+		if a.store.freeLock(context.WithoutCancel(ctx), a.runner.aside, l) != nil {
 			go a.store.retryFreeLock(l)
 		}
 	}
 }
 
-// freeLock releases l if tx happens to be on its connection, and else marks it if it is still held.
-func (s *Store) freeLock(ctx context.Context, tx Tx, l sessionLock) error {
-	var held bool
-	err := scanRow(ctx, tx, "SELECT IF(RELEASE_LOCK(?), 0, IS_USED_LOCK(?) <=> ?)", []any{l.name, l.name, l.holder}, &held)
-	if err != nil || !held {
-		return err
-	}
-	_, err = s.exec(ctx, tx, s.sql.complete, valuesOf(idemstore.Claim{ID: l.successor()}, true, nil, abandonedTTL))
+// freeLock releases l if begin happens to get its connection, and else marks it if it is still held.
+func (s *Store) freeLock(ctx context.Context, begin Begin, l sessionLock) error {
+	_, err := callIn(ctx, s.timeout, begin, func(ctx context.Context, tx Tx) (marked bool, err error) {
+		var held bool
+		err = scanRow(ctx, tx, "SELECT IF(RELEASE_LOCK(?), 0, IS_USED_LOCK(?) <=> ?)", []any{l.name, l.name, l.holder}, &held)
+		if err != nil || !held {
+			return false, err
+		}
+		return s.exec(ctx, tx, s.sql.complete, valuesOf(idemstore.Claim{ID: l.successor()}, true, nil, abandonedTTL))
+	})
 	return err
 }
 
@@ -122,7 +122,7 @@ func (s *Store) retryFreeLock(l sessionLock) {
 	ctx, cancel := sqlcommon.Detach(context.Background())
 	defer cancel()
 	for attempt := 1; ; attempt++ {
-		err := s.standalone(ctx, func(tx Tx) error { return s.freeLock(ctx, tx, l) })
+		err := s.freeLock(ctx, s.standalone, l)
 		if err == nil {
 			return
 		}

@@ -3,7 +3,7 @@ package sqlstore
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
+	"time"
 
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
@@ -30,7 +30,7 @@ func (s *Store) poolSession(ctx context.Context) (*session, error) {
 	if known := s.session.Load(); known != nil {
 		return known, nil
 	}
-	read, err := readSession(ctx, s.db)
+	read, err := sqlcommon.Call(ctx, s.timeout, func(ctx context.Context) (*session, error) { return readSession(ctx, s.db) })
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +54,7 @@ func (s *Store) runTxWithoutAutocommit(ctx context.Context, opts *sql.TxOptions,
 		return err
 	}
 	committed := false
-	defer func() { restoreAutocommit(ctx, conn, committed) }()
+	defer func() { s.restoreAutocommit(ctx, conn, committed) }()
 	if err := execScript(ctx, conn, "SET autocommit = 0"); err != nil {
 		return err
 	}
@@ -63,16 +63,17 @@ func (s *Store) runTxWithoutAutocommit(ctx context.Context, opts *sql.TxOptions,
 	return err
 }
 
-// restoreAutocommit returns conn to the pool as it was, or discards it.
-func restoreAutocommit(ctx context.Context, conn *sql.Conn, committed bool) {
-	ctx, cancel := sqlcommon.Detach(ctx)
+// restoreAutocommit returns conn to the pool as it was, or discards it. It shares the timeout of the
+// commit, and takes only half, so that it doesn't put a confirmed commit in doubt.
+func (s *Store) restoreAutocommit(ctx context.Context, conn *sql.Conn, committed bool) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Duration(s.timeout)/2)
 	defer cancel()
 	var texts []string
 	if !committed {
 		texts = append(texts, "ROLLBACK") // the SET would commit what a failed rollback has left
 	}
 	if execScript(ctx, conn, append(texts, "SET autocommit = 1")...) != nil {
-		_ = conn.Raw(func(any) error { return driver.ErrBadConn })
+		discard(conn)
 	}
 	_ = conn.Close()
 }

@@ -79,8 +79,7 @@ func (o *Outbox) Enqueue(ctx context.Context, tx Tx, msgs ...idemoutbox.Message)
 		return err
 	}
 	err := o.table.Enqueue(ctx, msgs, func(query string, args []any) error {
-		_, err := tx.ExecContext(ctx, query, args...)
-		return err
+		return o.store.execInWork(ctx, tx, query, args)
 	})
 	if err == nil && len(msgs) > 0 {
 		AfterCommit(ctx, func(context.Context) { idemoutbox.WakeStore(o) })

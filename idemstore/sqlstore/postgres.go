@@ -46,6 +46,7 @@ func postgresDialect() Dialect {
 // SQLSTATE codes.
 const (
 	pgNoTransaction  = "25P01"
+	pgAborted        = "25P02"
 	pgUndefinedTable = "42P01"
 )
 

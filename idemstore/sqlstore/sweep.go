@@ -9,17 +9,16 @@ import (
 
 // sweep deletes some expired claims.
 func (s *Store) sweep(ctx context.Context) (deleted int64, err error) {
-	err = s.commit(ctx, s.dialect.maintenanceLevel, func(tx Tx) error {
+	return callIn(ctx, s.timeout, s.maintain, func(ctx context.Context, tx Tx) (int64, error) {
 		result, err := tx.ExecContext(ctx, s.sql.sweep.text)
 		if sqlcommon.MySQLNumber(err) == mysqlNoSuchIndex { // a view, or a table whose id is only UNIQUE
 			result, err = tx.ExecContext(ctx, strings.Replace(s.sql.sweep.text, mysqlIndexHint, "", 1))
 		}
-		if err == nil {
-			deleted, err = result.RowsAffected()
+		if err != nil {
+			return 0, err
 		}
-		return err
+		return result.RowsAffected()
 	})
-	return deleted, err
 }
 
 func (s *Store) warnSweep(ctx context.Context, err error) {

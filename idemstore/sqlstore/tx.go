@@ -4,8 +4,10 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
-	"errors"
 	"fmt"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore/internal/errkind"
 )
 
 // Tx is a transaction: a *sql.Tx, a *sqlx.Tx, the tx.Statement.ConnPool of GORM, or the
@@ -20,7 +22,7 @@ type Tx interface {
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 }
 
-var errNoTx = errors.New("sqlstore: this is a pool or a connection, not a transaction: what is written to it would be committed alone")
+var errNoTx = errkind.New(idem.ErrInvalidOption, "sqlstore: this is a pool or a connection, not a transaction: what is written to it would be committed alone")
 
 type (
 	sqlPool  interface{ Stats() sql.DBStats } // *sql.DB, and what embeds it
@@ -31,7 +33,7 @@ type (
 func (d Dialect) requireTx(ctx context.Context, tx Tx) error {
 	switch tx := tx.(type) {
 	case nil:
-		return errors.New("sqlstore: the transaction is nil")
+		return errkind.New(idem.ErrInvalidOption, "sqlstore: the transaction is nil")
 	case sqlPool:
 		return errNoTx
 	case driver.Tx:

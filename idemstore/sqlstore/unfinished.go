@@ -25,14 +25,16 @@ func (s *Store) ListUnfinished(ctx context.Context, cursor string, limit int) (i
 	query := s.compile(`SELECT id, token, fingerprint, REST FROM CLAIMS
 		WHERE id > @after AND NOT done AND expires_at > NOW ORDER BY id LIMIT @limit`)
 	args := query.args(values{"after": after, "limit": limit})
-	var claims []idemstore.Record
-	// At SERIALIZABLE, reading the whole table would block or abort other transactions.
-	err = s.commit(ctx, s.dialect.maintenanceLevel, func(tx Tx) error {
-		return scanRows(ctx, tx, query.text, args, func(rows *sql.Rows) error {
-			rec, err := scanUnfinished(rows)
-			claims = append(claims, rec)
-			return err
+	claims, err := sqlcommon.Await(ctx, func() (claims []idemstore.Record, err error) {
+		// At SERIALIZABLE, reading the whole table would block or abort other transactions.
+		err = s.maintain(ctx, func(ctx context.Context, tx Tx) error {
+			return scanRows(ctx, tx, query.text, args, func(rows *sql.Rows) error {
+				rec, err := scanUnfinished(rows)
+				claims = append(claims, rec)
+				return err
+			})
 		})
+		return claims, err
 	})
 	if err != nil {
 		return idemstore.Page{}, s.wrapError("list", err)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -28,6 +29,7 @@ const (
 	readOnlyTransaction = "25006"
 	idleTimeout         = "25P03"
 	transactionTimeout  = "25P04"
+	queryCanceled       = "57014" // lib/pq returns it when a context ends
 	cannotConnectNow    = "57P03"
 
 	mysqlShutdown            = 1053
@@ -50,6 +52,24 @@ func IsReadOnly(err error) bool {
 	state := SQLState(err)
 	// A standby refuses lib/pq's BEGIN READ WRITE.
 	return state == readOnlyTransaction || state == notSupported && strings.Contains(err.Error(), "read-write mode")
+}
+
+// IsCommitRefused reports whether the error of a COMMIT proves that nothing was committed. Any error
+// of PostgreSQL does, unless it is about the connection or the server itself.
+func IsCommitRefused(err error) bool {
+	if state := SQLState(err); state != "" {
+		inDoubt := []string{"08", "40003", "53", "57", "58", "XX"}
+		return !slices.ContainsFunc(inDoubt, func(class string) bool { return strings.HasPrefix(state, class) })
+	}
+	return IsConflict(err) || IsReadOnly(err) || isSessionTimeout(err) ||
+		err != nil && strings.Contains(err.Error(), "FOREIGN KEY constraint failed") // SQLite
+}
+
+// isSchemaError reports whether a statement was refused for lack of a table, a column or a
+// privilege. That is class 42 of SQLSTATE, which MySQL has in its text.
+func isSchemaError(err error) bool {
+	return strings.HasPrefix(SQLState(err), "42") || MySQLNumber(err) != 0 && strings.Contains(err.Error(), " (42") ||
+		strings.Contains(err.Error(), "no such table") // SQLite
 }
 
 // IsDisconnect reports whether a database driver's error says that its connection was lost, or
@@ -79,11 +99,13 @@ func IsUnreachable(err error) bool {
 	return errors.As(err, &network) || IsDisconnect(err) || SQLState(err) == cannotConnectNow
 }
 
-// IsTimeout reports whether work has run out of time. That costs the connection too, but it is no
-// outage: it may happen at each attempt.
+// IsTimeout reports whether work has run out of time. Only earlier releases of the stores call it.
 func IsTimeout(err error) bool {
-	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) ||
-		SQLState(err) == idleTimeout || SQLState(err) == transactionTimeout || MySQLNumber(err) == mysqlIdleTimeout
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) || isSessionTimeout(err)
+}
+
+func isSessionTimeout(err error) bool {
+	return SQLState(err) == idleTimeout || SQLState(err) == transactionTimeout || MySQLNumber(err) == mysqlIdleTimeout
 }
 
 // immediateRetries is how often a conflict is retried without backoff. The winner has usually

@@ -2,18 +2,29 @@ package sqlcommon
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/errkind"
 )
 
 const detachedTimeout = 30 * time.Second
 
-// Detach returns a context for a commit, a rollback, or the lookup after them. They don't end with
-// the request, since a caller that hangs up is one that will try again.
+// Detach returns a context for clean-up that doesn't end with the request.
 func Detach(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), detachedTimeout)
+}
+
+// errConnectionLost doesn't say that the database is down: the work itself may be the cause.
+var errConnectionLost = errkind.New(idemstore.ErrUnavailable, "idemstore: the transaction lost its connection")
+
+// IsUnavailable reports whether work that has failed with cause gets ErrUnavailable. lost is what
+// its connection says. Drivers also close a connection when the work's own context ends.
+func IsUnavailable(cause error, lost bool) bool {
+	ownContext := errors.Is(cause, context.DeadlineExceeded) || errors.Is(cause, context.Canceled) || SQLState(cause) == queryCanceled
+	return lost && !ownContext || errors.Is(cause, ErrNoResponse) || isSessionTimeout(cause) || IsReadOnly(cause)
 }
 
 // Failure is what is known after a Runner's transaction has ended with an error.
@@ -44,7 +55,7 @@ func (f Failure) Resolve(ctx context.Context) (*idemstore.Record, error) {
 		}
 		return nil, fmt.Errorf("%w: %w", idemstore.ErrUnknown, f.Cause)
 	case f.Unavailable:
-		return nil, fmt.Errorf("%w: %w", idemstore.ErrUnavailable, f.Cause)
+		return nil, fmt.Errorf("%w: %w", errConnectionLost, f.Cause)
 	}
 	return nil, f.Cause
 }

@@ -37,6 +37,7 @@ type Subject struct {
 	// These use the transaction of Runner that ctx belongs to, and the consumer "billing".
 	First      func(ctx context.Context, id idem.Identity) (bool, error)
 	FirstBatch func(ctx context.Context, ids []idem.Identity) ([]bool, error)
+	Enqueue    func(ctx context.Context) error // into an outbox that has no table
 }
 
 // Run runs the suite, with a new Subject for each check.
@@ -54,6 +55,14 @@ func Run(t *testing.T, open func(*testing.T) *Subject) {
 		"OverlappingBatches": (*Subject).checkOverlappingBatches,
 		"Sweep":              (*Subject).checkSweep,
 		"WrongTable":         (*Subject).checkWrongTable,
+
+		"MessageThatCostsItsConnection":   (*Subject).checkMessageThatCostsItsConnection,
+		"TriggerRefusesCommit":            (*Subject).checkTriggerRefusesCommit,
+		"ConflictsUseNoAttempt":           (*Subject).checkConflictsUseNoAttempt,
+		"MissingOutboxUsesNoAttempt":      (*Subject).checkMissingOutboxUsesNoAttempt,
+		"ReadOnlyConnectionsAreDiscarded": (*Subject).checkReadOnlyConnectionsAreDiscarded,
+		"RollbackIsNotReported":           (*Subject).checkRollbackIsNotReported,
+		"SilentClaim":                     (*Subject).checkSilentClaim,
 	} {
 		t.Run(name, func(t *testing.T) { check(open(t), t) })
 	}

@@ -11,8 +11,11 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
+	"github.com/lib/pq"
+	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/internal/sqltest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/internal/testproxy"
@@ -35,6 +38,10 @@ func newSubject(t testing.TB, dialect Dialect, route func(addr string) string) *
 		db = openFile(t, filepath.Join(t.TempDir(), "test.db"),
 			url.Values{"_busy_timeout": {"30000"}, "_journal_mode": {"wal"}, "_pragma": {"foreign_keys(1)"}})
 	}
+	return newSubjectOn(t, db, dialect)
+}
+
+func newSubjectOn(t testing.TB, db *sql.DB, dialect Dialect) *sqltest.Subject {
 	a, logs := newAppOn(t, db, dialect), &sqltest.Log{}
 	s := New(db, dialect, WithWindow(sqltest.Window), WithLogger(logs.Logger()))
 	return &sqltest.Subject{
@@ -47,6 +54,10 @@ func newSubject(t testing.TB, dialect Dialect, route func(addr string) string) *
 		FirstBatch: func(ctx context.Context, ids []idem.Identity) ([]bool, error) {
 			tx, _ := TxFrom(ctx, db)
 			return s.FirstBatch(ctx, tx, "billing", ids)
+		},
+		Enqueue: func(ctx context.Context) error {
+			tx, _ := TxFrom(ctx, db)
+			return s.Outbox("events").Enqueue(ctx, tx, idemoutbox.Message{Topic: "paid"})
 		},
 		Exec: func(ctx context.Context, text string, args ...any) error {
 			_, err := DB(ctx, db).ExecContext(ctx, text, args...)
@@ -67,6 +78,23 @@ func TestCommonRules(t *testing.T) {
 			s.Proxy = proxy
 			return s
 		})
+	})
+}
+
+// TestCommonRulesOnLibPQ has a driver that ignores contexts on a silent connection, and hides why
+// the server has ended one.
+func TestCommonRulesOnLibPQ(t *testing.T) {
+	t.Parallel()
+	sqltest.Run(t, func(t *testing.T) *sqltest.Subject {
+		var c *pgx.ConnConfig
+		openPostgresWith(t, func(config *pgx.ConnConfig) { c = config })
+		proxy := testproxy.New(t, net.JoinHostPort(c.Host, fmt.Sprint(c.Port)))
+		connector, err := pq.NewConnector(fmt.Sprintf("postgres://%s@%s/%s?sslmode=disable&search_path=%s",
+			url.UserPassword(c.User, c.Password), proxy.Addr(), c.Database, c.RuntimeParams["search_path"]))
+		require.NoError(t, err)
+		s := newSubjectOn(t, closed(t, sql.OpenDB(connector)), PostgreSQL)
+		s.Proxy = proxy
+		return s
 	})
 }
 

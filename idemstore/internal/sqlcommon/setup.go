@@ -1,0 +1,29 @@
+package sqlcommon
+
+import (
+	"fmt"
+	"sync/atomic"
+
+	"github.com/idem-go/idem"
+)
+
+// SetupFault remembers that one of idem's own statements in the work lacked a table or a privilege.
+// That is no fault of the message, whatever the work makes of the error.
+type SetupFault struct{ err atomic.Pointer[error] }
+
+// Note returns the error of such a statement, as idem.Transient if the set-up is the cause.
+func (f *SetupFault) Note(err error) error {
+	if err != nil && isSchemaError(err) {
+		err = idem.Transient(err)
+		f.err.Store(&err)
+	}
+	return err
+}
+
+// AddTo returns the error of the failed work, with the fault if the work has hidden it.
+func (f *SetupFault) AddTo(workErr error) error {
+	if fault := f.err.Load(); fault != nil && !idem.IsTransient(workErr) {
+		return fmt.Errorf("%w, after: %w", workErr, *fault)
+	}
+	return workErr
+}
