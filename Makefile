@@ -40,7 +40,7 @@ test: modules services $(gotestsum) ## test every module, with -race if there is
 
 # Each word is one round of tests, on the servers that + joins:
 # make test-servers SERVERS=mysql9 PACKAGES=./idemstore/sqlstore/integration
-SERVERS ?= rabbitmq4+mysql9+redis6+moto+nats210 postgres+mysql8+valkey+nats
+SERVERS ?= rabbitmq4+mysql9+redis6+moto+kcat+nats210 postgres+mysql8+valkey+nats
 
 .PHONY: test-servers
 test-servers: export GO_TEST = $(go-test) -skip $(recovery-tests) $(TESTFLAGS)
