@@ -63,7 +63,8 @@ func (q *DeadLetters) List(ctx context.Context, filter idemdlq.Filter) iter.Seq2
 // isn't selected, Redrive moves nothing and returns [idemdlq.ErrRefused]; see [DeadLetters.Copy]. It
 // does the same for a compacted topic, and without the permission to delete.
 func (q *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
-	r := &redrive{to: q.to, filter: filter, progress: progress}
+	r := q.newRedrive(filter, progress)
+	defer r.originals.close()
 	err = q.withSnapshot(ctx, "Redrive", filter, func(s *snapshot) error { return r.moveAll(ctx, s) })
 	return r.written, err
 }
@@ -71,7 +72,8 @@ func (q *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progre
 // Copy is like Redrive but deletes nothing, so it takes any filter. A later Redrive sends the same
 // messages again, and they run again if their consumer no longer remembers their ids.
 func (q *DeadLetters) Copy(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (copied int, err error) {
-	r := &redrive{to: q.to, filter: filter, progress: progress}
+	r := q.newRedrive(filter, progress)
+	defer r.originals.close()
 	err = q.withSnapshot(ctx, "Copy", filter, func(s *snapshot) error { return r.copyAll(ctx, s) })
 	return r.written, err
 }

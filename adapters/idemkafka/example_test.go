@@ -13,6 +13,8 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemkafka"
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/idemid"
 	"github.com/idem-go/idem/idemoutbox"
 )
 
@@ -59,7 +61,7 @@ func consume(ctx context.Context, broker string, charge handler) error {
 	}
 	clientOpts := []kgo.Opt{kgo.SeedBrokers(broker), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders")}
 	return idemkafka.Run(ctx, clientOpts, receiver, 64,
-		idemkafka.WithID(idemkafka.HeaderID("id")), idemkafka.WithDeadLetterTopic("orders.dead"))
+		idemkafka.WithIDFrom(idemid.Header("id")), idemkafka.WithDeadLetterTopic("orders.dead"))
 }
 
 // A program that also produces with its client makes that itself.
@@ -104,7 +106,7 @@ func ExampleNewDelivery() {
 	// Output: Reject <nil>
 }
 
-func ExampleRedrive() {
+func ExampleDeadLetters() {
 	ctx := context.Background()
 	cluster, err := kfake.NewCluster(kfake.SeedTopics(1, "orders", "orders.dead"))
 	check(err)
@@ -114,9 +116,16 @@ func ExampleRedrive() {
 	defer client.Close()
 	check(client.ProduceSync(ctx, &kgo.Record{Topic: "orders.dead", Value: []byte("order 1")}).FirstErr())
 
-	moved, err := idemkafka.Redrive(ctx, client, "orders.dead", "orders")
+	letters := idemkafka.NewDeadLetters(client, "orders.dead", "orders")
+	for letter, err := range letters.List(ctx, idemdlq.Filter{}) {
+		check(err)
+		fmt.Println(letter.ID, string(letter.Body))
+	}
+	moved, err := letters.Redrive(ctx, idemdlq.Filter{Limit: 10}, nil)
 	fmt.Println(moved, err)
-	// Output: 1 <nil>
+	// Output:
+	// 0@0 order 1
+	// 1 <nil>
 }
 
 func ExampleNewPublisher() {
@@ -128,6 +137,10 @@ func ExampleNewPublisher() {
 	defer client.Close()
 
 	publisher := idemkafka.NewPublisher(client) // for idemoutbox.Relay
+	publisher.WithHook(func(_ context.Context, m idemoutbox.Message, out *kgo.Record) error {
+		out.Headers = append(out.Headers, kgo.RecordHeader{Key: "id", Value: []byte(m.ID)})
+		return nil
+	})
 	fmt.Println(publisher.Publish(context.Background(), []idemoutbox.Message{{ID: "bill 1", Topic: "billed", Key: "customer"}}))
 	// Output: [<nil>]
 }

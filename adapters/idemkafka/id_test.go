@@ -97,11 +97,6 @@ func TestAFirstIDIsNotInherited(t *testing.T) {
 	}
 }
 
-func TestADeadLetterWithoutAFirstIDLendsItsPosition(t *testing.T) {
-	letter := &kgo.Record{Topic: dead, Offset: 4, Timestamp: time.UnixMilli(1234)}
-	assert.Equal(t, "orders.dead/0@4/1234", identify(t, redriven(letter, place{topic, 0}, topic)[0]))
-}
-
 // sealer stands for a hook that encrypts values.
 type sealer struct{}
 

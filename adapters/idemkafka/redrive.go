@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strconv"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -23,10 +21,16 @@ const redriveBatch = 100
 
 // redrive is one call of [DeadLetters.Redrive] or [DeadLetters.Copy].
 type redrive struct {
-	to       string
-	filter   idemdlq.Filter
-	progress func(idemdlq.Letter) // may be nil
-	written  int
+	to        string
+	filter    idemdlq.Filter
+	progress  func(idemdlq.Letter) // may be nil
+	originals originals
+	written   int
+}
+
+// newRedrive returns a redrive whose originals the caller closes.
+func (q *DeadLetters) newRedrive(filter idemdlq.Filter, progress func(idemdlq.Letter)) *redrive {
+	return &redrive{to: q.to, filter: filter, progress: progress, originals: originals{q.client, make(map[string]*snapshot)}}
 }
 
 func (r *redrive) copyAll(ctx context.Context, s *snapshot) error {
@@ -125,14 +129,18 @@ func (r *redrive) write(ctx context.Context, client *soloClient, letter *kgo.Rec
 		return err
 	}
 	text := header(letter, adapter.OriginHeader)
-	origin := parseOrigin(text)
-	to := cmp.Or(r.to, origin.topic)
+	from := parseOrigin(text)
+	to := cmp.Or(r.to, from.topic)
 	if to == "" || to == letter.Topic {
 		return fmt.Errorf("dead letter %s: its %s is %q: name the topic to move it to", letterID(letter), adapter.OriginHeader, text)
 	}
+	letter, err := r.originals.withFirstID(ctx, letter, from)
+	if err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	written, err := writeFullest(ctx, client.write, redriven(letter, origin, to))
+	written, err := writeFullest(ctx, client.write, redriven(letter, from.place, to))
 	if err != nil {
 		return fmt.Errorf("dead letter %s: writing to %q: %w", letterID(letter), to, err)
 	}
@@ -148,15 +156,15 @@ func (r *redrive) write(ctx context.Context, client *soloClient, letter *kgo.Rec
 }
 
 // redriven returns the forms of a dead letter's message for the topic to, the fullest first.
-func redriven(letter *kgo.Record, origin place, to string) []*kgo.Record {
-	id := newHeader(adapter.FirstIDHeader, redrivenID(letter, origin.topic, to))
+func redriven(letter *kgo.Record, from place, to string) []*kgo.Record {
+	id := newHeader(adapter.FirstIDHeader, redrivenID(letter, from.topic, to))
 	timestamp := newHeader(timestampHeader, cmp.Or(header(letter, timestampHeader), unixMilli(letter)))
 	forms := []*kgo.Record{forward(letter, to, id, timestamp), forward(letter, to, id), forward(letter, to)}
 	for _, r := range forms {
-		r.Partition = origin.number // its producer may hash keys in another way
-		if to != origin.topic {
+		r.Partition = from.number // its producer may hash keys in another way
+		if to != from.topic {
 			r.Partition = -1
-			carryOutboxID(r, cmp.Or(origin.topic, letter.Topic))
+			carryOutboxID(r, cmp.Or(from.topic, letter.Topic))
 		}
 	}
 	return forms
@@ -164,23 +172,12 @@ func redriven(letter *kgo.Record, origin place, to string) []*kgo.Record {
 
 // redrivenID returns the value of idem-first-id for the topic to. A dead letter without one lends
 // its own position, so that it runs once even if it is moved twice.
-func redrivenID(letter *kgo.Record, origin, to string) string {
-	if value := header(letter, adapter.FirstIDHeader); value != "" && to == origin {
+func redrivenID(letter *kgo.Record, from, to string) string {
+	if value := header(letter, adapter.FirstIDHeader); value != "" && to == from {
 		return value // for the consumer to check, whose client may decode the record first
 	}
-	first := cmp.Or(firstPosition(letter, origin), letter.Topic+"/"+position(letter))
+	first := cmp.Or(firstPosition(letter, from), letter.Topic+"/"+position(letter))
 	return adapter.EncodeFirstID(first, to, letter.Value)
-}
-
-// parseOrigin returns the partition of a text such as "orders/0@17", or else the zero place.
-func parseOrigin(text string) place {
-	topic, rest, _ := strings.Cut(text, "/")
-	digits, _, ok := strings.Cut(rest, "@")
-	number, err := strconv.ParseInt(digits, 10, 32)
-	if !ok || err != nil || number < 0 || topic == "" {
-		return place{}
-	}
-	return place{topic, int32(number)}
 }
 
 // partitionOrKey picks the record's Partition if the topic has it, and otherwise goes by its key.

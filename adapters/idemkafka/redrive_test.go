@@ -111,6 +111,25 @@ func TestTheFirstTimestampIsKeptInAHeader(t *testing.T) {
 	assert.Equal(t, "1234", header(rejectAndRedrive(rejectAndRedrive(r, topic), topic), "idem-timestamp"))
 }
 
+func TestADeadLetterOfAnEarlierReleaseGetsItsIDFromTheOriginal(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.write(&kgo.Record{Value: []byte("order"), Timestamp: time.UnixMilli(1234)})
+	redrivenID := func(origin, value string, rejected int64) string {
+		c.write(&kgo.Record{Topic: dead, Value: []byte(value), Timestamp: time.UnixMilli(rejected),
+			Headers: []kgo.RecordHeader{newHeader("idem-origin", origin)}})
+		c.redrive(topic, 1)
+		return identify(t, c.records(topic)[c.size(topic)-1])
+	}
+	assert.Equal(t, "0@0/1234", redrivenID("orders/0@0", "order", 2000))
+	assert.Equal(t, "orders.dead/0@1/2000", redrivenID("orders/0@0", "another", 2000))
+	assert.Equal(t, "orders.dead/0@2/1000", redrivenID("orders/0@0", "order", 1000), "the topic was recreated")
+	assert.Equal(t, "orders.dead/0@3/2000", redrivenID("orders/0@99", "order", 2000))
+	assert.Equal(t, "orders.dead/0@4/2000", redrivenID("deleted/0@0", "order", 2000))
+	c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.ListOffsets}, Topic: topic, Err: kerr.TopicAuthorizationFailed})
+	assert.Equal(t, "orders.dead/0@5/2000", redrivenID("orders/0@0", "order", 2000))
+}
+
 func TestASelectionIsMovedOnlyFromTheStartsOfPartitions(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
@@ -180,10 +199,10 @@ func FuzzParseOrigin(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		if at := parseOrigin(text); at != (place{}) {
+		if at := parseOrigin(text); at != (origin{}) {
 			require.True(t, strings.HasPrefix(text, at.topic+"/"))
 			require.GreaterOrEqual(t, at.number, int32(0))
-			require.Equal(t, at, parseOrigin(NewDelivery(&kgo.Record{Topic: at.topic, Partition: at.number}).String()))
+			require.Equal(t, at, parseOrigin(NewDelivery(&kgo.Record{Topic: at.topic, Partition: at.number, Offset: at.offset}).String()))
 		}
 	})
 }

@@ -88,7 +88,7 @@ func (d *Delivery) writeDeadLetter(ctx context.Context, cause error) error {
 func (d *Delivery) deadLetters(cause error) []*kgo.Record {
 	const shortText = 64
 	r, to, text := d.record, d.source.deadLetters, adapter.ErrorText(cause)
-	id, timestamp := d.firstArrival()
+	id, timestamp := firstArrival(r, d.part.topic)
 	origin := newHeader(adapter.OriginHeader, d.String())
 	return []*kgo.Record{
 		forward(r, to, origin, id, timestamp, newHeader(adapter.ErrorHeader, text)),
@@ -101,8 +101,7 @@ func (d *Delivery) deadLetters(cause error) []*kgo.Record {
 
 // firstArrival returns the headers for the record's position and timestamp before any redrive. The
 // id counts in the record's own topic, so a consumer of dead letters sees each as a new message.
-func (d *Delivery) firstArrival() (id, timestamp kgo.RecordHeader) {
-	r, topic := d.record, d.part.topic
+func firstArrival(r *kgo.Record, topic string) (id, timestamp kgo.RecordHeader) {
 	first, millis := firstPosition(r, topic), cmp.Or(header(r, timestampHeader), unixMilli(r))
 	if first == "" { // it wasn't redriven, but may have inherited the headers of a record that was
 		first, millis = topic+"/"+position(r), unixMilli(r)
