@@ -199,7 +199,6 @@ hidden byte x, y;
 #define ALIVE (k < c[i].n)
 
 inline remove() { /* the delivery k of Consume i, which is settled */
-	d_step {
 #ifdef FORGET_ATTEMPTS
 	ATTEMPTS = 0;
 #elif MAXATTEMPTS > 0
@@ -211,6 +210,7 @@ inline remove() { /* the delivery k of Consume i, which is settled */
 	:: true
 	fi;
 #endif
+	d_step {
 	for (x : k + 1 .. c[i].n - 1) {
 		c[i].d[x-1].state = c[i].d[x].state;
 		c[i].d[x-1].m = c[i].d[x].m;
