@@ -12,6 +12,7 @@ import (
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
+	"github.com/idem-go/idem/internal/testproxy"
 )
 
 func TestDBIsTheTransactionOnThatPool(t *testing.T) {
@@ -204,7 +205,7 @@ func TestCommitOfBeginIsLost(t *testing.T) {
 	_, err := a.run("k", func(ctx context.Context) ([]byte, error) {
 		tx, err := Begin(ctx, a.pool)
 		require.NoError(t, err)
-		proxy.Judge(func(pgtest.Message) pgtest.Verdict { return pgtest.CutAfter })
+		proxy.FailAt(1, testproxy.CutResponse)
 		return nil, tx.Commit(ctx)
 	})
 	require.ErrorIs(t, err, idemstore.ErrKept)

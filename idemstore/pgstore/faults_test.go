@@ -77,7 +77,7 @@ func TestAllIdleConnectionsWereCut(t *testing.T) {
 		for _, conn := range idle {
 			conn.Release()
 		}
-		proxy.CutAll()
+		proxy.Cut()
 		won, err := a.Store.Claim(t.Context(), claimOf(rand.Text()), time.Minute)
 		require.NoError(t, err)
 		require.True(t, won)

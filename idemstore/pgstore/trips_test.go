@@ -15,11 +15,11 @@ import (
 func TestRoundTrips(t *testing.T) {
 	proxy := pgtest.NewProxy(t, pgtest.Addr())
 	a := newApp(t, pgtest.MaxConns(1), proxy.Use())
-	trips := func(do func()) int64 {
+	trips := func(do func()) int {
 		do() // prepares the statements
-		before := proxy.Trips()
+		before := proxy.RoundTrips()
 		do()
-		return proxy.Trips() - before
+		return proxy.RoundTrips() - before
 	}
 	plain := trips(func() {
 		require.NoError(t, pgx.BeginFunc(t.Context(), a.pool, func(tx pgx.Tx) error {
@@ -48,7 +48,7 @@ func TestAheadCostsNoRoundTrip(t *testing.T) {
 	}))
 	for i, name := range []string{"prepares the statements", "k"} {
 		var balance int
-		before := proxy.Trips()
+		before := proxy.RoundTrips()
 		rec, err := a.runIn(context.WithValue(t.Context(), key{}, &balance), name, func(context.Context) ([]byte, error) {
 			assert.Equal(t, 42, balance)
 			return nil, nil
@@ -56,7 +56,7 @@ func TestAheadCostsNoRoundTrip(t *testing.T) {
 		require.NoError(t, err)
 		require.Nil(t, rec)
 		if i > 0 {
-			assert.EqualValues(t, 2, proxy.Trips()-before, "BEGIN, COMMIT")
+			assert.EqualValues(t, 2, proxy.RoundTrips()-before, "BEGIN, COMMIT")
 		}
 	}
 }

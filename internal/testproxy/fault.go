@@ -41,6 +41,21 @@ func (p *Proxy) FailWhen(matches func(request []byte) bool, fault Fault) (failed
 	return p.setTrap(fault, func(_ int64, request []byte) bool { return matches(request) })
 }
 
+// Filter sees the data of one direction of a connection. It returns what is to be forwarded, and
+// whether the connection is to be cut after that.
+type Filter func(data []byte) (forward []byte, cut bool)
+
+// SetFilters has open make the filters of each new connection. It is for tests that know the protocol.
+func (p *Proxy) SetFilters(open func() (requests, responses Filter)) { p.filters.Store(&open) }
+
+func (p *Proxy) newFilters() (requests, responses Filter) {
+	if open := p.filters.Load(); open != nil {
+		return (*open)()
+	}
+	pass := func(data []byte) ([]byte, bool) { return data, false }
+	return pass, pass
+}
+
 // trap is a fault that waits for its round trip.
 type trap struct {
 	fault   Fault

@@ -29,9 +29,14 @@ func (p *Proxy) serve(ctx context.Context, client net.Conn) {
 	forwarding, stop := context.WithCancel(ctx)
 	defer stop()
 	e := &exchange{proxy: p, stop: stop}
+	requests, responses := p.newFilters()
 	done := make(chan struct{}, 2)
-	p.spawn(func() { p.forward(forwarding, server, client, &p.toServer, e.request); done <- struct{}{} })
-	p.spawn(func() { p.forward(forwarding, client, server, &p.toClient, e.response); done <- struct{}{} })
+	for _, d := range []direction{
+		{from: client, to: server, gate: &p.toServer, admit: e.request, filter: requests},
+		{from: server, to: client, gate: &p.toClient, admit: e.response, filter: responses},
+	} {
+		p.spawn(func() { p.forward(forwarding, d, stop); done <- struct{}{} })
+	}
 	for range cap(done) {
 		select {
 		case <-done:
@@ -44,12 +49,20 @@ func (p *Proxy) serve(ctx context.Context, client net.Conn) {
 	}
 }
 
-// forward delivers the data of one direction, and then its end. It stops at data that admit refuses.
-func (p *Proxy) forward(ctx context.Context, to, from net.Conn, g *gate, admit func([]byte) bool) {
+// direction is one half of a connection.
+type direction struct {
+	from, to net.Conn
+	gate     *gate
+	admit    func([]byte) bool // false after a Fault
+	filter   Filter
+}
+
+// forward delivers the data of one direction, and then its end.
+func (p *Proxy) forward(ctx context.Context, d direction, cut func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	chunks := make(chan chunk, maxChunks)
-	p.spawn(func() { p.read(ctx, from, chunks) })
+	p.spawn(func() { p.read(ctx, d.from, chunks) })
 	for c := range chunks {
 		if wait := time.Until(c.due); wait > 0 {
 			select {
@@ -57,15 +70,20 @@ func (p *Proxy) forward(ctx context.Context, to, from net.Conn, g *gate, admit f
 			case <-ctx.Done():
 			}
 		}
-		if !g.pass(ctx) || !admit(c.data) {
+		if !d.gate.pass(ctx) || !d.admit(c.data) {
 			return
 		}
-		if _, err := to.Write(c.data); err != nil {
+		data, last := d.filter(c.data)
+		_, err := d.to.Write(data)
+		if last {
+			cut()
+		}
+		if err != nil {
 			return
 		}
 	}
-	if g.pass(ctx) {
-		_ = to.(*net.TCPConn).CloseWrite()
+	if d.gate.pass(ctx) {
+		_ = d.to.(*net.TCPConn).CloseWrite()
 	}
 }
 

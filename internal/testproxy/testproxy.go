@@ -24,6 +24,7 @@ type Proxy struct {
 	toServer, toClient gate
 	roundTrips         atomic.Int64
 	trap               atomic.Pointer[trap] // nil if no fault is waiting
+	filters            atomic.Pointer[func() (requests, responses Filter)]
 
 	mu       sync.Mutex
 	refusing bool
