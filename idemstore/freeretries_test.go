@@ -73,6 +73,7 @@ func TestTwoLostConnectionsAreFreeForEachMessage(t *testing.T) {
 
 func TestAHundredConflictsAreFree(t *testing.T) {
 	isFree, d := newScriptedInbox(t.Context()), &inboxtest.Delivery{ID: "a"}
+	assert.False(t, isFree(d, errors.Join(idemstore.ErrKept, errDeadlock)), "the work won't run again")
 	for run := 1; run <= 102; run++ {
 		assert.Equal(t, run <= 100, isFree(d, errDeadlock), run)
 	}

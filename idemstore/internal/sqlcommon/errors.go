@@ -46,7 +46,9 @@ func IsReadOnly(err error) bool {
 		return false
 	}
 	switch MySQLNumber(err) {
-	case mysqlReadOnlyOption, mysqlReadOnlyTransaction, mysqlReadOnlyMode:
+	case mysqlReadOnlyOption: // or another option, such as --secure-file-priv
+		return strings.Contains(err.Error(), "read-only")
+	case mysqlReadOnlyTransaction, mysqlReadOnlyMode:
 		return true
 	}
 	state := SQLState(err)

@@ -6,6 +6,7 @@ import (
 	"net"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/internal/testproxy"
@@ -53,6 +55,38 @@ func TestInboxAndOnce(t *testing.T) {
 			},
 		})
 	})
+}
+
+func TestQuerySlowerThanTheReadTimeoutIsRejected(t *testing.T) {
+	t.Parallel()
+	var config *mysql.Config
+	newAppOn(t, openMySQL(t, func(c *mysql.Config) { config = c.Clone() }), MySQL)
+	config.ReadTimeout, config.Logger = 300*time.Millisecond, &mysql.NopLogger{}
+	connector, err := mysql.NewConnector(config)
+	require.NoError(t, err)
+	db, runs := closed(t, sql.OpenDB(connector)), 0
+	handle := idemstore.Inbox(New(db, MySQL).InSQLTx(nil), "billing", func(ctx context.Context, _ *inboxtest.Delivery) error {
+		runs++
+		return execScript(ctx, DB(ctx, db), "SELECT sleep(2)")
+	})
+	require.Equal(t, "rejected", inboxtest.Receive(handle, "", nil))
+	require.Equal(t, 3, runs)
+}
+
+func TestReadOnlyConnectionOfBeginIsDiscarded(t *testing.T) {
+	a := newApp(t, databases[1])
+	a.db.SetMaxOpenConns(1)
+	a.must("SET SESSION TRANSACTION READ ONLY")
+	_, err := idemstore.Once(t.Context(), a.Runner, claimOf("k"), long, a.pay)
+	require.ErrorIs(t, err, idemstore.ErrUnavailable)
+	a.first("k", a.pay)
+}
+
+func TestWorkMayOutlastTheCallTimeout(t *testing.T) {
+	t.Parallel()
+	a := newApp(t, databases[0])
+	a.Runner = New(a.db, PostgreSQL, WithCallTimeout(2*time.Second)).InTx(plain(a.db))
+	a.first("k", func(ctx context.Context) ([]byte, error) { return nil, a.sql(ctx, "SELECT pg_sleep(2.5)") })
 }
 
 // openBehindProxy is d.open with a proxy in front of the server, if there is a server.
