@@ -1,0 +1,156 @@
+package faultsweep
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"time"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemhttp"
+	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/backoff"
+)
+
+// scenario is a use of idem. It returns an error if a promise is broken.
+type scenario struct {
+	name     string
+	needsSQL bool
+	run      func(*trial, context.Context) error
+}
+
+var scenarios = []scenario{
+	{"inbox", true, inbox{}.run},
+	{"inbox with a timeout", true, inbox{timeout: callTimeout / 2}.run},
+	{"inbox with its own error", true, inbox{hidesError: true}.run},
+	{"once", true, (*trial).onceInTx},
+	{"once under ClaimFirst", false, (*trial).onceUnderClaimFirst},
+	{"endpoint", true, (*trial).endpoint},
+	{"guard", false, (*trial).guard},
+	{"relay", true, (*trial).relay},
+}
+
+// inbox is a consumer that pays and enqueues an event.
+type inbox struct {
+	timeout    time.Duration // of the Receiver
+	hidesError bool          // the handler replaces the driver's error
+}
+
+func (in inbox) run(c *trial, ctx context.Context) error {
+	handle := idemstore.Inbox(c.inTx, "billing", func(ctx context.Context, _ *delivery) error {
+		err := c.pay(ctx)
+		if err == nil {
+			err = c.enqueue(ctx, c.key, idemoutbox.Message{Topic: "paid"})
+		}
+		switch {
+		case ctx.Err() != nil: // the one failure that would rightly use an attempt
+			return idem.Transient(ctx.Err())
+		case err != nil && in.hidesError:
+			return errors.New("the payment failed")
+		}
+		return err
+	})
+	err := c.twice(ctx, func() error { return c.deliver(ctx, &idem.Receiver[*delivery]{Handle: handle, Timeout: in.timeout}) })
+	if err != nil {
+		return err
+	}
+	events, err := c.drain(ctx, c.backend.direct.Outbox(c.key))
+	if err == nil && len(events) != 1 {
+		return fmt.Errorf("%d events were published", len(events))
+	}
+	return err
+}
+
+func (c *trial) onceInTx(ctx context.Context) error { return c.once(ctx, c.inTx, c.pay) }
+
+func (c *trial) onceUnderClaimFirst(ctx context.Context) error {
+	runner := &idemstore.ClaimFirst{Store: c.store, Logger: c.logger()}
+	return errors.Join(c.once(ctx, runner, c.charge), runner.Close(ctx))
+}
+
+// once calls again after the errors for which the manual says so.
+func (c *trial) once(ctx context.Context, runner idemstore.Runner, effect func(context.Context) error) error {
+	return c.twice(ctx, func() error {
+		for {
+			result, err := idemstore.Once(ctx, runner, idemstore.Claim{ID: idemstore.NewID(c.key)}, time.Minute,
+				func(ctx context.Context) (string, error) { return c.key, effect(ctx) })
+			if err == nil && result != c.key {
+				return fmt.Errorf("the result is %q", result)
+			}
+			again := errors.Is(err, idemstore.ErrRunning) || errors.Is(err, idemstore.ErrUnknown) || errors.Is(err, idemstore.ErrUnavailable)
+			if !again || !backoff.Sleep(ctx, retryPause) {
+				return err
+			}
+		}
+	})
+}
+
+// endpoint has a client that retries after a 409 or a server error.
+func (c *trial) endpoint(ctx context.Context) error {
+	endpoint, err := idemhttp.New(c.inTx, "pay", idemhttp.Policy{Scope: func(*http.Request) string { return "user" }, Logger: c.logger()})
+	if err != nil {
+		return err
+	}
+	handler := endpoint.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if c.pay(r.Context()) != nil {
+			w.WriteHeader(http.StatusInternalServerError)
+			return
+		}
+		_, _ = io.WriteString(w, c.key)
+	}))
+	return c.twice(ctx, func() error {
+		for {
+			w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/payments", nil)
+			r.Header.Set("Idempotency-Key", c.key)
+			handler.ServeHTTP(w, r)
+			if w.Code == http.StatusOK && w.Body.String() == c.key {
+				return nil
+			}
+			again := w.Code == http.StatusConflict || w.Code >= http.StatusInternalServerError
+			if !again || !backoff.Sleep(ctx, retryPause) {
+				return fmt.Errorf("the response is %d %s", w.Code, w.Body)
+			}
+		}
+	})
+}
+
+// guard gives the message to one replica, and its duplicate to another.
+func (c *trial) guard(ctx context.Context) error {
+	return c.twice(ctx, func() error {
+		guard, err := idemstore.NewGuard(c.store, "billing", idemstore.FailClosed(), idemstore.WithLease(5*time.Second), idemstore.WithLogger(c.logger()))
+		if err != nil {
+			return err
+		}
+		handle := func(ctx context.Context, _ *delivery) error { return c.charge(ctx) }
+		return errors.Join(c.deliver(ctx, &idem.Receiver[*delivery]{Guard: guard, Handle: handle}), guard.Close(ctx))
+	})
+}
+
+// relay publishes two events of one key. They may be repeated, but must first appear in order.
+func (c *trial) relay(ctx context.Context) error {
+	tx, err := c.backend.admin.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	err = c.backend.direct.Outbox(c.key).Enqueue(ctx, tx,
+		idemoutbox.Message{Topic: "created", Key: "order"}, idemoutbox.Message{Topic: "paid", Key: "order"})
+	if err = errors.Join(err, tx.Commit()); err != nil {
+		return err
+	}
+	events, err := c.drain(ctx, c.outbox(c.key))
+	var topics []string
+	for _, event := range events {
+		if !slices.Contains(topics, event.Topic) {
+			topics = append(topics, event.Topic)
+		}
+	}
+	if err == nil && !slices.Equal(topics, []string{"created", "paid"}) {
+		return fmt.Errorf("the published events are %v", topics)
+	}
+	return err
+}

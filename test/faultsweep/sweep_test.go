@@ -1,0 +1,108 @@
+// Package faultsweep counts the round trips of a scenario, and repeats it with each kind of
+// network fault at each of them in turn, on every store. One case runs alone like this:
+//
+//	go test ./test/faultsweep -run 'TestSweep/mysql/inbox$/silent_response_at_7$'
+package faultsweep
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testproxy"
+)
+
+const (
+	// callTimeout replaces the stores' 30 seconds, which each silent case would wait for.
+	callTimeout = 2 * time.Second
+	// recoveryTime is how long a case may take. It is below those 30 seconds, so that a call that
+	// ignores callTimeout fails its case.
+	recoveryTime = 25 * time.Second
+	// retryPause is the backoff of the scenarios' clients.
+	retryPause = 50 * time.Millisecond
+)
+
+var quiet = slog.New(slog.DiscardHandler)
+
+// TestSweep starts subtests from goroutines, since t.Parallel allows one for each core, and these
+// mostly wait.
+func TestSweep(t *testing.T) {
+	var stores sync.WaitGroup
+	for name, open := range backends {
+		stores.Go(func() { t.Run(name, func(t *testing.T) { open(t).sweepAll(t) }) })
+	}
+	stores.Wait()
+}
+
+// sweepAll counts all round trips first, since under the load of the cases a relay would poll more.
+func (b *backend) sweepAll(t *testing.T) {
+	trips := map[string]int{}
+	for _, s := range scenarios {
+		if b.admin != nil || !s.needsSQL {
+			healthy := testproxy.New(t, b.addr)
+			require.NoError(t, b.try(t, s, healthy), "%s without a fault", s.name)
+			trips[s.name] = healthy.RoundTrips()
+		}
+	}
+	var sweeps sync.WaitGroup
+	for _, s := range scenarios {
+		if n, applies := trips[s.name]; applies {
+			sweeps.Go(func() { t.Run(s.name, func(t *testing.T) { b.sweep(t, s, n) }) })
+		}
+	}
+	sweeps.Wait()
+}
+
+func (b *backend) sweep(t *testing.T, s scenario, trips int) {
+	require.Positive(t, trips)
+	var cases sync.WaitGroup
+	var ran, missed atomic.Int64
+	for n := 1; n <= trips; n++ {
+		for _, fault := range testproxy.Faults() {
+			b.slots <- struct{}{}
+			cases.Go(func() {
+				defer func() { <-b.slots }()
+				t.Run(fmt.Sprint(fault, " at ", n), func(t *testing.T) {
+					ran.Add(1)
+					proxy := testproxy.New(t, b.addr)
+					failed := proxy.FailAt(n, fault)
+					require.NoError(t, b.try(t, s, proxy))
+					select {
+					case <-failed:
+					default: // polls and background calls make the count vary
+						missed.Add(1)
+					}
+				})
+			})
+		}
+	}
+	cases.Wait()
+	t.Logf("%d round trips, %d cases, %d ended before their fault", trips, ran.Load(), missed.Load())
+	if ran.Load() > 1 {
+		require.Less(t, missed.Load(), ran.Load(), "no fault was injected")
+	}
+}
+
+// try runs a scenario on a new pool, so that connecting is part of it.
+func (b *backend) try(t *testing.T, s scenario, proxy *testproxy.Proxy) error {
+	c := &trial{client: b.connect(t, proxy.Addr()), backend: b, proxy: proxy, key: rand.Text()}
+	defer c.close()
+	defer proxy.Refuse() // ends abandoned calls, which close would wait for
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	done := make(chan error, 1)
+	go func() { done <- s.run(c, ctx) }()
+	select {
+	case err := <-done:
+		return err
+	case <-time.After(recoveryTime):
+		return fmt.Errorf("still not done after %v; the last log line: %v", recoveryTime, c.lastLog.Load())
+	}
+}
