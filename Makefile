@@ -47,6 +47,11 @@ test-servers: export GO_TEST = $(go-test) -skip $(recovery-tests) $(TESTFLAGS)
 test-servers: services $(gotestsum) ## test on other versions of the servers; needs micromamba
 	@for round in $(SERVERS); do scripts/servers test $$(echo $$round | tr + ' ') || exit; done
 
+# make test-released RELEASES=fd62ad8 MODULES=adapters/idemnats
+.PHONY: test-released
+test-released: services ## run the tests of the released adapters and stores with today's root module
+	scripts/compat test $(TESTFLAGS)
+
 # Without the services their tests are skipped, which gotestsum lists at the end.
 .PHONY: services
 services: ## find or start the servers that tests need
@@ -125,8 +130,9 @@ mutants-check: ## check that each mutant still applies to the code
 	@go run ./tools/mutants -check $(LISTS)
 
 .PHONY: api-check
-api-check: $(apidiff) ## compare the API of all public modules, or of MODULES, with each release
+api-check: $(apidiff) ## compare the API with each release, and build its modules, or MODULES, with today's root
 	@APIDIFF=$(apidiff) scripts/compat api
+	@scripts/compat build
 
 .PHONY: vulncheck
 vulncheck: $(govulncheck) ## govulncheck, every public module; needs the network

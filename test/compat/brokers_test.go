@@ -12,8 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/aws/aws-sdk-go-v2/aws"
-	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/redis/go-redis/v9"
@@ -105,12 +103,7 @@ func TestSQSIdentity(t *testing.T) {
 				"MessageAttributes": {"idem-id": {"DataType": "String", "StringValue": "m2"}}}]}`)
 		}))
 		defer server.Close()
-		client := sqs.New(sqs.Options{
-			Region: "eu-central-1", BaseEndpoint: &server.URL,
-			Credentials: aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
-				return aws.Credentials{AccessKeyID: "test", SecretAccessKey: "test"}, nil
-			}),
-		})
+		client := newSQSClient(server.URL)
 		return firstIdentity(t, func(ctx context.Context, r *idemsqs.Receiver) error {
 			return idemsqs.Run(ctx, client, server.URL+"/123456789012/orders.fifo", r, 1)
 		})

@@ -7,6 +7,7 @@ import (
 	"database/sql"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -19,6 +20,7 @@ import (
 	_ "modernc.org/sqlite"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
 	"github.com/idem-go/idem/idemstore/sqlstore"
@@ -27,28 +29,72 @@ import (
 
 // database is a store on an empty database of one test.
 type database struct {
-	db       *sql.DB
-	schema   string
-	literals string // an expression that spells a row of idem_claims as SQL literals
-	store    idemstore.Store
-	inTx     idemstore.Runner
-	migrate  func(context.Context) error
-	first    func(idem.Identity) bool // commits a call of First
+	db      *sql.DB
+	schema  string
+	literal string // an expression that spells the column $0 as an SQL literal
+	store   idemstore.Store
+	inTx    idemstore.Runner
+	migrate func(context.Context) error
+	first   func(idem.Identity) bool // commits a call of First
+
+	outbox       outbox
+	outboxSchema string
+	enqueue      func(idemoutbox.Message) // commits a call of Enqueue
+}
+
+var databases = map[string]func(*testing.T) database{
+	"pgstore": openPgstore, "sqlstore-postgres": openPostgres, "sqlstore-mysql": openMySQL, "sqlstore-sqlite": openSQLite,
+}
+
+func eachDatabase(t *testing.T, test func(t *testing.T, name string, open func(*testing.T) database)) {
+	for name, open := range databases {
+		t.Run(name, func(t *testing.T) { test(t, name, open) })
+	}
 }
 
 const (
-	postgresLiterals = `format('%L, %L, %L, %L, %L, %L', id, token, fingerprint, done, result, expires_at)`
-	mysqlLiterals    = `concat('x', quote(hex(id)), ', x', quote(hex(token)), ', x', quote(hex(fingerprint)), ', ', done, ', ',
-		if(result IS NULL, 'NULL', concat('x', quote(hex(result)))), ', ', quote(expires_at))`
-	sqliteLiterals = `concat_ws(', ', quote(id), quote(token), quote(fingerprint), quote(done), quote(result), quote(expires_at))`
+	postgresLiteral = `quote_nullable($0)`
+	sqliteLiteral   = `quote($0)`
+	// Only what consists of digits and the punctuation of a time is not spelled in hexadecimal.
+	mysqlLiteral = `if($0 IS NULL OR hex(concat($0)) RLIKE '^(3[0-9A]|2[0DE])+$', quote(convert($0 USING ascii)), concat('x', quote(hex($0))))`
 )
+
+// spell returns an expression that spells the columns of a row as SQL literals.
+func (d database) spell(columns string) string {
+	return "concat_ws(', ', " + regexp.MustCompile(`\w+`).ReplaceAllString(columns, d.literal) + ")"
+}
+
+func (d database) texts(t *testing.T, query string) (texts []string) {
+	rows, err := d.db.Query(query)
+	require.NoError(t, err)
+	defer rows.Close()
+	for rows.Next() {
+		var text string
+		require.NoError(t, rows.Scan(&text))
+		texts = append(texts, text)
+	}
+	require.NoError(t, rows.Err())
+	return texts
+}
+
+func (d database) insert(t *testing.T, into string, rows []string) {
+	for _, row := range rows {
+		_, err := d.db.Exec("INSERT INTO " + into + " VALUES (" + row + ")")
+		require.NoError(t, err)
+	}
+}
 
 func openPgstore(t *testing.T) database {
 	pool, db, schema := newPostgresSchema(t)
 	store := pgstore.New(pool, pgstore.WithSchema(schema), pgstore.WithWindow(keep))
+	outbox := store.Outbox("billing")
 	return database{
-		db: db, schema: pgstore.Schema, literals: postgresLiterals,
+		db: db, schema: pgstore.Schema, literal: postgresLiteral,
 		store: store, inTx: store.InTx(pgx.TxOptions{}), migrate: store.Migrate,
+		outbox: outbox, outboxSchema: pgstore.OutboxSchema,
+		enqueue: func(m idemoutbox.Message) {
+			require.NoError(t, pgx.BeginFunc(t.Context(), pool, func(tx pgx.Tx) error { return outbox.Enqueue(t.Context(), tx, m) }))
+		},
 		first: func(id idem.Identity) (first bool) {
 			require.NoError(t, pgx.BeginFunc(t.Context(), pool, func(tx pgx.Tx) (err error) {
 				first, err = store.First(t.Context(), tx, "billing", id)
@@ -61,7 +107,7 @@ func openPgstore(t *testing.T) database {
 
 func openPostgres(t *testing.T) database {
 	_, db, _ := newPostgresSchema(t)
-	return openSQLStore(t, db, sqlstore.PostgreSQL, postgresLiterals)
+	return openSQLStore(t, db, sqlstore.PostgreSQL, postgresLiteral)
 }
 
 func openMySQL(t *testing.T) database {
@@ -73,15 +119,15 @@ func openMySQL(t *testing.T) database {
 	}
 	config.DBName = uniqueName()
 	createForTest(t, admin, "CREATE DATABASE "+config.DBName, "DROP DATABASE "+config.DBName)
-	return openSQLStore(t, openDB(t, "mysql", config.FormatDSN()), sqlstore.MySQL, mysqlLiterals)
+	return openSQLStore(t, openDB(t, "mysql", config.FormatDSN()), sqlstore.MySQL, mysqlLiteral)
 }
 
 func openSQLite(t *testing.T) database {
 	db := openDB(t, "sqlite", filepath.Join(t.TempDir(), "db")+"?_busy_timeout=10000&_journal_mode=wal")
-	return openSQLStore(t, db, sqlstore.SQLite, sqliteLiterals)
+	return openSQLStore(t, db, sqlstore.SQLite, sqliteLiteral)
 }
 
-func openSQLStore(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, literals string) database {
+func openSQLStore(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, literal string) database {
 	store := sqlstore.New(db, dialect, sqlstore.WithWindow(keep))
 	begin := func(ctx context.Context, work func(context.Context, sqlstore.Tx) error) error {
 		tx, err := db.BeginTx(ctx, nil)
@@ -94,9 +140,14 @@ func openSQLStore(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, literals s
 		}
 		return tx.Commit()
 	}
+	outbox := store.Outbox("billing")
 	return database{
-		db: db, schema: dialect.Schema(), literals: literals,
+		db: db, schema: dialect.Schema(), literal: literal,
 		store: store, inTx: store.InTx(begin), migrate: store.Migrate,
+		outbox: outbox, outboxSchema: dialect.OutboxSchema(),
+		enqueue: func(m idemoutbox.Message) {
+			require.NoError(t, begin(t.Context(), func(ctx context.Context, tx sqlstore.Tx) error { return outbox.Enqueue(ctx, tx, m) }))
+		},
 		first: func(id idem.Identity) (first bool) {
 			require.NoError(t, begin(t.Context(), func(ctx context.Context, tx sqlstore.Tx) (err error) {
 				first, err = store.First(ctx, tx, "billing", id)

@@ -26,6 +26,11 @@ func withFixture[T any](t *testing.T, name string, record func(*testing.T) T, ch
 		require.NoError(t, os.WriteFile(filepath.Join(*recordDir, name+".json"), append(data, '\n'), 0o644))
 		return
 	}
+	eachFixture(t, name, check)
+}
+
+func eachFixture[T any](t *testing.T, name string, check func(*testing.T, T)) {
+	t.Helper()
 	files, err := filepath.Glob("testdata/*/" + name + ".json")
 	require.NoError(t, err)
 	require.NotEmpty(t, files, "no release has recorded %s", name)

@@ -20,10 +20,14 @@ func TestRedis(t *testing.T) {
 	withFixture(t, "redisstore", recordRedis, checkRedis)
 }
 
-// recordRedis returns all keys and values, in hexadecimal.
 func recordRedis(t *testing.T) map[string]string {
 	client := startRedis(t)
 	writeStore(t, redisstore.New(client))
+	return dumpRedis(t, client)
+}
+
+// dumpRedis returns all keys and values, in hexadecimal.
+func dumpRedis(t *testing.T, client *redis.Client) map[string]string {
 	keys, err := client.Keys(t.Context(), "*").Result()
 	require.NoError(t, err)
 	dump := make(map[string]string)
@@ -36,6 +40,10 @@ func recordRedis(t *testing.T) map[string]string {
 }
 
 func checkRedis(t *testing.T, dump map[string]string) {
+	checkStore(t, redisstore.New(loadRedis(t, dump)), time.Now())
+}
+
+func loadRedis(t *testing.T, dump map[string]string) *redis.Client {
 	client := startRedis(t)
 	for hexKey, hexValue := range dump {
 		key, err := hex.DecodeString(hexKey)
@@ -44,7 +52,7 @@ func checkRedis(t *testing.T, dump map[string]string) {
 		require.NoError(t, err)
 		require.NoError(t, client.Set(t.Context(), string(key), value, keep).Err())
 	}
-	checkStore(t, redisstore.New(client), time.Now())
+	return client
 }
 
 // startRedis starts an empty server: the fixtures' keys are fixed, so two runs can't share one.

@@ -16,54 +16,40 @@ type tableDump struct {
 
 func TestSQL(t *testing.T) {
 	t.Parallel()
-	open := map[string]func(*testing.T) database{
-		"pgstore": openPgstore, "sqlstore-postgres": openPostgres, "sqlstore-mysql": openMySQL, "sqlstore-sqlite": openSQLite,
-	}
 	sharesTableWith := map[string]string{"pgstore": "sqlstore-postgres", "sqlstore-postgres": "pgstore"}
-	for name := range open {
-		t.Run(name, func(t *testing.T) {
-			record := func(t *testing.T) tableDump { return open[name](t).record(t) }
-			withFixture(t, name, record, func(t *testing.T, dump tableDump) {
-				t.Run("as it is", func(t *testing.T) { open[name](t).load(t, dump).check(t, dump) })
-				t.Run("after Migrate", func(t *testing.T) {
-					d := open[name](t).load(t, dump)
-					require.NoError(t, d.migrate(t.Context()))
-					d.check(t, dump)
-				})
-				if other, ok := sharesTableWith[name]; ok {
-					t.Run("by "+other, func(t *testing.T) { open[other](t).load(t, dump).check(t, dump) })
-				}
+	eachDatabase(t, func(t *testing.T, name string, open func(*testing.T) database) {
+		record := func(t *testing.T) tableDump { return open(t).record(t) }
+		withFixture(t, name, record, func(t *testing.T, dump tableDump) {
+			t.Run("as it is", func(t *testing.T) { open(t).load(t, dump).check(t, dump) })
+			t.Run("after Migrate", func(t *testing.T) {
+				d := open(t).load(t, dump)
+				require.NoError(t, d.migrate(t.Context()))
+				d.check(t, dump)
 			})
+			if other, ok := sharesTableWith[name]; ok {
+				t.Run("by "+other, func(t *testing.T) { databases[other](t).load(t, dump).check(t, dump) })
+			}
 		})
-	}
+	})
 }
 
 func (d database) record(t *testing.T) tableDump {
-	dump := tableDump{WrittenAt: time.Now().UTC(), Schema: d.schema}
 	require.NoError(t, d.migrate(t.Context()))
 	writeStore(t, d.store)
 	writeResponses(t, d.inTx, "in-tx")
 	require.True(t, d.first(handledMessage))
+	return d.dump(t)
+}
 
-	rows, err := d.db.Query("SELECT " + d.literals + " FROM idem_claims ORDER BY id")
-	require.NoError(t, err)
-	defer rows.Close()
-	for rows.Next() {
-		var row string
-		require.NoError(t, rows.Scan(&row))
-		dump.Rows = append(dump.Rows, row)
-	}
-	require.NoError(t, rows.Err())
-	return dump
+func (d database) dump(t *testing.T) tableDump {
+	rows := d.texts(t, "SELECT "+d.spell("id, token, fingerprint, done, result, expires_at")+" FROM idem_claims ORDER BY id")
+	return tableDump{WrittenAt: time.Now().UTC(), Schema: d.schema, Rows: rows}
 }
 
 func (d database) load(t *testing.T, dump tableDump) database {
 	_, err := d.db.Exec(dump.Schema)
 	require.NoError(t, err)
-	for _, row := range dump.Rows {
-		_, err := d.db.Exec("INSERT INTO idem_claims VALUES (" + row + ")")
-		require.NoError(t, err)
-	}
+	d.insert(t, "idem_claims", dump.Rows)
 	return d
 }
 

@@ -1,0 +1,50 @@
+package compat
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/adapters/idemamqp"
+	"github.com/idem-go/idem/adapters/idemkafka"
+	"github.com/idem-go/idem/adapters/idemnats"
+	"github.com/idem-go/idem/adapters/idemredis"
+	"github.com/idem-go/idem/adapters/idemsqs"
+	"github.com/idem-go/idem/idemdlq"
+)
+
+func TestDeadLettersAreListed(t *testing.T) {
+	t.Parallel()
+	for name, open := range brokers {
+		t.Run(name, func(t *testing.T) {
+			eachFixture(t, "messages-"+name, func(t *testing.T, released messagesDump) {
+				b := open.with(t, dead, released.Outbox.DeadLetter)
+				var letters []idemdlq.Letter
+				for letter, err := range deadLetters(b.broker).List(t.Context(), idemdlq.Filter{Origin: b.name}) {
+					require.NoError(t, err)
+					letters = append(letters, letter)
+				}
+				require.Len(t, letters, 1)
+				got := letters[0]
+				require.Equal(t, released.Outbox.Delivered, delivered{got.MessageID, got.Headers["tenant"], string(got.Body)})
+				require.Equal(t, errDeclined.Error(), got.Error)
+			})
+		})
+	}
+}
+
+func deadLetters(b broker) idemdlq.Queue {
+	switch b := b.(type) {
+	case rabbitMQ:
+		return idemamqp.NewDeadLetters(dialRabbitMQ, dead.of(b.name), "")
+	case kafka:
+		return idemkafka.NewDeadLetters(b.client(), dead.of(b.name), "")
+	case jetStream:
+		return idemnats.NewDeadLetters(b.js, dead.of(b.name))
+	case redisStreams:
+		return idemredis.NewDeadLetters(b.client, dead.of(b.name), "")
+	case sqsQueues:
+		return idemsqs.NewDeadLetters(b.client, *b.urls[dead], "")
+	}
+	panic("unknown broker")
+}

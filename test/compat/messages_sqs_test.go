@@ -1,0 +1,87 @@
+package compat
+
+import (
+	"context"
+	"os"
+	"testing"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/adapters/idemsqs"
+	"github.com/idem-go/idem/idemoutbox"
+)
+
+type sqsQueues struct {
+	t      *testing.T
+	client *sqs.Client
+	urls   map[queue]*string
+}
+
+func newSQSClient(endpoint string) *sqs.Client {
+	return sqs.New(sqs.Options{
+		Region: "eu-central-1", BaseEndpoint: &endpoint,
+		Credentials: aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
+			return aws.Credentials{AccessKeyID: "test", SecretAccessKey: "test"}, nil
+		}),
+	})
+}
+
+func openSQS(t *testing.T, name string) broker {
+	endpoint := os.Getenv("IDEM_SQS_URL")
+	if endpoint == "" {
+		t.Skip("this needs an emulator of SQS: make test-servers SERVERS=moto")
+	}
+	b := sqsQueues{t, newSQSClient(endpoint), make(map[queue]*string)}
+	for _, q := range []queue{source, dead} {
+		out, err := b.client.CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: aws.String(q.of(name))})
+		require.NoError(t, err)
+		t.Cleanup(func() {
+			_, _ = b.client.DeleteQueue(context.Background(), &sqs.DeleteQueueInput{QueueUrl: out.QueueUrl})
+		})
+		b.urls[q] = out.QueueUrl
+	}
+	return b
+}
+
+func (b sqsQueues) put(q queue, m wireMessage) {
+	attributes := make(map[string]types.MessageAttributeValue)
+	for name, value := range m.Headers {
+		attributes[name] = types.MessageAttributeValue{DataType: aws.String("String"), StringValue: &value}
+	}
+	_, err := b.client.SendMessage(b.t.Context(), &sqs.SendMessageInput{QueueUrl: b.urls[q], MessageBody: &m.Body, MessageAttributes: attributes})
+	require.NoError(b.t, err)
+}
+
+func (b sqsQueues) get(q queue) wireMessage {
+	out, err := b.client.ReceiveMessage(b.t.Context(), &sqs.ReceiveMessageInput{QueueUrl: b.urls[q], MessageAttributeNames: []string{"All"}, WaitTimeSeconds: 20})
+	require.NoError(b.t, err)
+	require.Len(b.t, out.Messages, 1)
+	m := wireMessage{Headers: map[string]string{}, Body: *out.Messages[0].Body}
+	for name, value := range out.Messages[0].MessageAttributes {
+		require.Equal(b.t, "String", *value.DataType, name)
+		m.Headers[name] = *value.StringValue
+	}
+	return m
+}
+
+func (b sqsQueues) publisher() (idemoutbox.Publisher, string) {
+	return idemsqs.NewPublisher(b.client), *b.urls[source]
+}
+
+func (b sqsQueues) consume(outboxID bool, result error) delivered {
+	opts := []idemsqs.Option{idemsqs.WithDeadLetterQueue(*b.urls[dead])}
+	if outboxID {
+		opts = append(opts, idemsqs.WithOutboxID())
+	}
+	body := func(d *idemsqs.Delivery) string { return *d.Msg().Body }
+	return consumeOne(b.t, result, body, func(ctx context.Context, r *idemsqs.Receiver) error {
+		return idemsqs.Run(ctx, b.client, *b.urls[source], r, 1, opts...)
+	})
+}
+
+func (b sqsQueues) redrive() (int, error) {
+	return idemsqs.Redrive(b.t.Context(), b.client, *b.urls[dead], *b.urls[source])
+}

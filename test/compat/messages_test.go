@@ -1,0 +1,188 @@
+package compat
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
+)
+
+// broker is a new queue and its dead-letter queue.
+type broker interface {
+	// These use the broker's client alone. A queue has one message.
+	put(q queue, m wireMessage)
+	get(q queue) wireMessage
+
+	// These use the adapter.
+	publisher() (p idemoutbox.Publisher, topic string)
+	consume(outboxID bool, result error) delivered
+	redrive() (int, error)
+}
+
+// queue is the suffix of a queue's name.
+type queue string
+
+const source, dead queue = "", "_dead"
+
+func (q queue) of(name string) string { return name + string(q) }
+
+// wireMessage is a message as its broker stores it.
+type wireMessage struct {
+	Properties map[string]string `json:",omitempty"`
+	Headers    map[string]string
+	Body       string
+}
+
+// delivered is a message as its handler sees it.
+type delivered struct{ ID, Tenant, Body string }
+
+// journey is a message that was rejected, and then redriven.
+type journey struct {
+	Delivered                       delivered
+	Published, DeadLetter, Redriven wireMessage
+}
+
+// messagesDump has a message of the outbox, and one of another producer, which gave it no id.
+type messagesDump struct{ Outbox, Foreign journey }
+
+const tenant, orderBody = "ż 1", `{"cents": 500}`
+
+var errDeclined = errors.New("the card is declined")
+
+var brokers = map[string]opener{
+	"rabbitmq": openRabbitMQ, "kafka": openKafka, "jetstream": openJetStream, "redis-streams": openRedisStreams, "sqs": openSQS,
+}
+
+func TestMessages(t *testing.T) {
+	t.Parallel()
+	for name, open := range brokers {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			withFixture(t, "messages-"+name, open.record, open.check)
+		})
+	}
+}
+
+type opener func(t *testing.T, name string) broker
+
+func (open opener) record(t *testing.T) messagesDump {
+	foreign := wireMessage{Headers: map[string]string{"tenant": tenant}, Body: orderBody}
+	return messagesDump{Outbox: open.travel(t, open.publish(t), true), Foreign: open.travel(t, foreign, false)}
+}
+
+func (open opener) check(t *testing.T, released messagesDump) {
+	old := released.Outbox
+	t.Run("the publisher writes what it wrote", func(t *testing.T) {
+		now := open.publish(t)
+		require.Subset(t, now.Properties, old.Published.Properties)
+		require.Subset(t, now.Headers, old.Published.Headers)
+		require.Equal(t, old.Published.Body, now.Body)
+	})
+	t.Run("a published message is read and dead-lettered", func(t *testing.T) {
+		b := open.with(t, source, old.Published)
+		require.Equal(t, old.Delivered, b.consume(true, errDeclined))
+		require.Subset(t, slices.Collect(maps.Keys(b.get(dead).Headers)), slices.Collect(maps.Keys(old.DeadLetter.Headers)))
+	})
+	t.Run("a redriven message is read", func(t *testing.T) {
+		require.Equal(t, old.Delivered, open.with(t, source, old.Redriven).consume(true, nil))
+	})
+	t.Run("a dead letter is redriven", func(t *testing.T) {
+		require.Equal(t, old.Delivered, open.redriven(t, old.DeadLetter).consume(true, nil))
+	})
+	t.Run("a dead letter keeps the broker's id", func(t *testing.T) {
+		want, got := released.Foreign.Delivered, open.redriven(t, released.Foreign.DeadLetter).consume(false, nil)
+		if strings.Contains(t.Name(), "kafka/fd62ad8") {
+			want.ID = got.ID // it includes the record's timestamp, which these dead letters lack
+		}
+		require.Equal(t, want, got)
+	})
+}
+
+func (open opener) publish(t *testing.T) wireMessage {
+	b := open.empty(t)
+	publisher, topic := b.publisher()
+	m := idemoutbox.Message{ID: "m1", Topic: topic, Key: "c1", Headers: map[string]string{"tenant": tenant}, Body: []byte(orderBody)}
+	require.Equal(t, []error{nil}, publisher.Publish(t.Context(), []idemoutbox.Message{m}))
+	return b.get(source)
+}
+
+func (open opener) travel(t *testing.T, m wireMessage, outboxID bool) journey {
+	b := open.with(t, source, m)
+	j := journey{Published: m, Delivered: b.consume(outboxID, errDeclined), DeadLetter: b.get(dead)}
+	j.Redriven = open.redriven(t, j.DeadLetter).get(source)
+	return j
+}
+
+func (open opener) redriven(t *testing.T, letter wireMessage) broker {
+	b := open.with(t, dead, letter)
+	moved, err := b.redrive()
+	require.NoError(t, err)
+	require.Equal(t, 1, moved)
+	return b
+}
+
+func (open opener) with(t *testing.T, q queue, m wireMessage) anonymous {
+	b := open.empty(t)
+	b.put(q, m)
+	return b
+}
+
+func (open opener) empty(t *testing.T) anonymous {
+	name := uniqueName()
+	return anonymous{open(t, name), name}
+}
+
+// anonymous has QUEUE in place of the queue's name, which differs between runs.
+type anonymous struct {
+	broker
+	name string
+}
+
+func (b anonymous) put(q queue, m wireMessage) { b.broker.put(q, m.replace("QUEUE", b.name)) }
+func (b anonymous) get(q queue) wireMessage    { return b.broker.get(q).replace(b.name, "QUEUE") }
+
+func (b anonymous) consume(outboxID bool, result error) delivered {
+	d := b.broker.consume(outboxID, result)
+	d.ID = strings.ReplaceAll(d.ID, b.name, "QUEUE")
+	return d
+}
+
+func (m wireMessage) replace(from, to string) wireMessage {
+	m.Headers = maps.Clone(m.Headers)
+	for name, value := range m.Headers {
+		m.Headers[name] = strings.ReplaceAll(value, from, to)
+	}
+	return m
+}
+
+type headerDelivery interface {
+	idem.Delivery
+	Header(name string) string
+}
+
+// consumeOne handles one message. A result other than nil rejects it.
+func consumeOne[D headerDelivery](t *testing.T, result error, body func(D) string, run func(context.Context, *idem.Receiver[D]) error) (seen delivered) {
+	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+	defer stop()
+	handle := func(ctx context.Context, d D) error {
+		defer stop()
+		id, _ := d.Identity() // RabbitMQ gives a message no id of its own
+		seen = delivered{ID: id.ID, Tenant: d.Header("tenant"), Body: body(d)}
+		if result != nil {
+			return d.Reject(ctx, result)
+		}
+		return nil
+	}
+	require.NoError(t, run(ctx, &idem.Receiver[D]{Handle: handle, Logger: slog.New(slog.DiscardHandler)}))
+	require.NotZero(t, seen, "no message was delivered")
+	return seen
+}
