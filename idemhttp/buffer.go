@@ -3,6 +3,7 @@ package idemhttp
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -23,8 +24,9 @@ type buffer struct {
 	body   bytes.Buffer
 	err    error
 
+	lateFailure  int  // a status of failure that came after one of success
 	irreversible bool // the Runner can't roll the work back
-	streaming    bool // the response has outgrown limit, and goes straight to outer
+	streaming    bool // the response goes straight to the client, as when it has outgrown limit
 }
 
 func newBuffer(w http.ResponseWriter, limit int64, irreversible bool) *buffer {
@@ -39,6 +41,8 @@ func (b *buffer) Header() http.Header { return b.header }
 func (b *buffer) WriteHeader(status int) {
 	informational := status >= 100 && status < 200 && status != http.StatusSwitchingProtocols
 	switch {
+	case commits(b.status) && status >= http.StatusBadRequest:
+		b.lateFailure = status
 	case b.status != 0 || informational:
 	case status < 100 || status > 999:
 		panic(fmt.Sprintf("idemhttp: invalid WriteHeader code %d", status))
@@ -62,6 +66,17 @@ func (b *buffer) Write(p []byte) (int, error) {
 		return b.outer.Write(p)
 	}
 	return b.body.Write(p)
+}
+
+// end takes from the handler's error what has become of a successful response.
+func (b *buffer) end(err error) {
+	switch {
+	case !commits(b.status) || b.streaming:
+	case errors.Is(err, ErrIncompleteResponse):
+		b.err = err
+	case errors.Is(err, ErrResponseSent):
+		b.streaming, b.irreversible = true, true
+	}
 }
 
 // isFinal reports whether the work counts as done, whatever becomes of its response.

@@ -63,8 +63,9 @@ func (e *Endpoint) Handler(next http.Handler) http.Handler {
 // Serve is [Endpoint.Handler] for frameworks whose handlers return errors. The packages idemgin and
 // idemecho are built on it. For requests that change nothing, next gets w and r themselves.
 //
-// If next has written a status, that decides. If it returns an error without one, its work is
-// rolled back and Serve writes nothing: the caller must render the error, or the client gets 200.
+// If next has written a status, that decides, unless it returns [ErrIncompleteResponse]. If it
+// returns an error without a status, its work is rolled back and Serve writes nothing: the caller
+// must render the error, or the client gets 200.
 //
 // Serve returns the error of next, unless it has written a replay or a [Problem] instead.
 func (e *Endpoint) Serve(w http.ResponseWriter, r *http.Request, next func(http.ResponseWriter, *http.Request) error) error {
@@ -79,3 +80,13 @@ func (e *Endpoint) Serve(w http.ResponseWriter, r *http.Request, next func(http.
 // ErrCannotRepeat is for a handler of [Endpoint.Serve] that can run only once for each request. It
 // returns this error if the Runner calls it again, as some do after a deadlock. The client gets 503.
 var ErrCannotRepeat = errors.New("idemhttp: the Runner repeats the work, but the handler can't run twice")
+
+// ErrIncompleteResponse is for a handler of [Endpoint.Serve] that has begun a 2xx or 3xx response
+// and can't finish it, as when a template fails halfway. If it returns or wraps this error, the
+// client gets 500 and the work is rolled back. Under ClaimFirst the work counts as done.
+var ErrIncompleteResponse = errors.New("idemhttp: the response is incomplete")
+
+// ErrResponseSent is for a handler of [Endpoint.Serve] whose framework has sent a 2xx or 3xx
+// response past the handler's writer. It writes that status to its writer, and returns this error.
+// The work is committed without a response, so duplicates get 409.
+var ErrResponseSent = errors.New("idemhttp: the response went straight to the client")

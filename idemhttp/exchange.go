@@ -1,6 +1,7 @@
 package idemhttp
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"net/http"
@@ -39,6 +40,9 @@ func (x *exchange) readRequest() (err error) {
 	x.body, err = readBody(x.w, x.r, x.policy.MaxBody)
 	if err != nil {
 		return err
+	}
+	if x.r.ContentLength < 0 && len(bytes.TrimSpace(x.body)) == 0 { // not refused: clients do send such bodies
+		x.warnOnce("a body of unknown length is empty; if middleware has read it, it must put it back, or all requests look alike")
 	}
 	x.claim = idemstore.Claim{Token: idemstore.NewToken(), Fingerprint: x.fingerprint(x.r, x.body)}
 	if x.key != "" {

@@ -18,7 +18,7 @@ func (x *exchange) reply(rec *idemstore.Record, err error) error {
 	committed := rec == nil && (err == nil || kept)
 	switch {
 	case x.call.streamed() && !committed:
-		x.logError("a response above MaxAnswer was sent, and then the Runner failed", err)
+		x.logError("a response was sent, and then the Runner failed", err)
 		x.observe(failed.result, failed.Reason, err)
 		panic(http.ErrAbortHandler) // all that can still be done is to cut it off
 	case rec != nil:

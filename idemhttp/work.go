@@ -3,6 +3,7 @@ package idemhttp
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -77,7 +78,11 @@ func (x *exchange) callHandler(ctx context.Context) {
 	}()
 	x.call.err = x.next(buf, x.call.request)
 	returned = true
+	buf.end(x.call.err)
 	switch {
+	case buf.lateFailure != 0:
+		x.warnOnce("the handler wrote a failure after a success, which still commits; render the body before writing it",
+			"status", buf.status, "ignored", buf.lateFailure)
 	case buf.status != 0:
 	case x.call.err != nil:
 		x.call.unrendered = true
@@ -93,10 +98,13 @@ func (x *exchange) isIrreversible(workCtx context.Context) bool {
 	return isClaimFirst || workCtx.Value(ctxvalue.ClaimFirstKey{}) != x.r.Context().Value(ctxvalue.ClaimFirstKey{})
 }
 
-// storedForm returns what is stored of a response, or an error if that is too large.
+// storedForm returns what is stored of a response, or an error if it can't be stored.
 func (x *exchange) storedForm(resp *response) ([]byte, error) {
 	if x.policy.NoReplay {
 		return []byte{}, nil // there is a response, which isn't kept
+	}
+	if errors.Is(x.call.err, ErrResponseSent) {
+		return nil, x.call.err
 	}
 	stored := resp.encode()
 	if x.call.streamed() || int64(len(stored))-headerAllowance > x.policy.MaxAnswer {

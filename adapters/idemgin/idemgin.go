@@ -29,12 +29,16 @@ func Middleware(e *idemhttp.Endpoint) gin.HandlerFunc {
 	}
 	return func(c *gin.Context) {
 		c.Request = c.Request.WithContext(context.WithValue(c.Request.Context(), contextKey{}, c))
+		restoreBody(c)
 		ch := &chain{c: c, errorsBefore: len(c.Errors)}
 		panicking := true
 		defer func() {
 			if panicking && !c.Writer.Written() {
 				// gin's recovery renders nothing for a broken connection, even if it is the database's.
 				c.Status(http.StatusInternalServerError)
+			}
+			if panicking && ch.buffered {
+				retractSuccess(c.Writer)
 			}
 			if !ch.returned { // else gin would go on with the chain, outside the transaction
 				c.Abort()
@@ -69,6 +73,7 @@ type chain struct {
 	errorsBefore  int          // of middleware further out
 	errors        []*gin.Error // the chain's own
 	started       bool
+	buffered      bool // the method is one that changes something
 	returned      bool
 	wroteStatus   bool
 	failureStatus int // for a failure that nothing renders; 0 if there was no failure
@@ -83,10 +88,14 @@ func (ch *chain) run(w http.ResponseWriter, r *http.Request) error {
 		ch.next()
 		return nil
 	}
+	ch.buffered = true
 	writer := newResponseWriter(w, ch.c.Writer)
 	restore := ch.enter(writer, r)
 	defer restore()
 	ch.next()
+	if ch.forwarded(writer) {
+		return ch.finishForwarded(w)
+	}
 	return ch.finish(writer)
 }
 
@@ -103,7 +112,11 @@ func (ch *chain) enter(w gin.ResponseWriter, r *http.Request) (restore func()) {
 	c.Writer, c.Request = w, r
 	c.Set(ctxvalue.FallbackKey, r.Context())
 	return func() {
-		c.Writer, c.Request = outerWriter, outerRequest
+		c.Request = outerRequest
+		if ch.forwarded(w) {
+			return // a Middleware further out must see that too
+		}
+		c.Writer = outerWriter
 		if nested {
 			c.Set(ctxvalue.FallbackKey, outerWorkCtx)
 		} else {
@@ -126,6 +139,9 @@ func (ch *chain) finish(w *responseWriter) (err error) {
 	case hasError:
 		ch.errors = slices.Clone(ch.c.Errors[ch.errorsBefore:])
 		err = ch.c.Errors.Last()
+		if cause := ch.renderError(w); cause != nil {
+			err = incomplete(cause)
+		}
 	case ch.c.IsAborted():
 		err = errAborted
 	default:

@@ -3,6 +3,7 @@ package idemgin
 import (
 	"bufio"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 
@@ -20,6 +21,7 @@ type responseWriter struct {
 	status    int
 	statusSet bool
 	size      int
+	copyErr   error // of the latest ReadFrom
 }
 
 func newResponseWriter(buffer http.ResponseWriter, outer gin.ResponseWriter) *responseWriter {
@@ -58,6 +60,12 @@ func (w *responseWriter) Write(p []byte) (int, error) {
 }
 
 func (w *responseWriter) WriteString(s string) (int, error) { return w.Write([]byte(s)) }
+
+// ReadFrom notices a source that fails, as that of c.DataFromReader may.
+func (w *responseWriter) ReadFrom(r io.Reader) (n int64, err error) {
+	n, w.copyErr = io.Copy(struct{ io.Writer }{w}, r)
+	return n, w.copyErr
+}
 
 // Flush sends nothing: the work isn't committed yet.
 func (w *responseWriter) Flush() { w.WriteHeaderNow() }

@@ -7,12 +7,20 @@ import "context"
 // FallbackKey is the key under which such a context holds the context.Context of the work.
 const FallbackKey = "github.com/idem-go/idem/context"
 
+// RequestContext returns the context of the work if ctx has lost its FallbackKey, or else nil.
+// idemgin replaces it in its init function.
+var RequestContext = func(context.Context) context.Context { return nil }
+
 // Get returns the value of key in ctx, or else in the context that ctx holds under FallbackKey.
 func Get[T any](ctx context.Context, key any) (value T, ok bool) {
 	if value, ok = ctx.Value(key).(T); ok {
 		return value, true
 	}
-	if workCtx, found := ctx.Value(FallbackKey).(context.Context); found {
+	workCtx, found := ctx.Value(FallbackKey).(context.Context)
+	if !found {
+		workCtx = RequestContext(ctx)
+	}
+	if workCtx != nil {
 		value, ok = workCtx.Value(key).(T)
 	}
 	return value, ok

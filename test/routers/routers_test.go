@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"html/template"
 	"io"
 	"log/slog"
 	"math"
@@ -11,9 +12,11 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/gin-gonic/gin"
+	"github.com/gin-gonic/gin/render"
 	"github.com/jackc/pgx/v5"
 	"github.com/labstack/echo/v4"
 	"github.com/stretchr/testify/assert"
@@ -101,7 +104,30 @@ var cases = map[string]testCase{
 		gin:  func(c *gin.Context) { c.JSON(201, math.NaN()) },
 		echo: func(c echo.Context) error { return c.JSON(201, math.NaN()) },
 	}},
+	"rendering fails halfway": {status: 500, body: idemhttp.TypeFailed, runs: 2, ending: ending{
+		gin:  func(c *gin.Context) { c.Render(201, render.HTML{Template: receipt, Data: 5}) },
+		echo: func(c echo.Context) error { return c.JSONP(201, "show", math.NaN()) },
+	}},
+	"XML fails halfway": {status: 500, body: idemhttp.TypeFailed, runs: 2, ending: ending{
+		gin:  func(c *gin.Context) { c.XML(201, halfXML) },
+		echo: func(c echo.Context) error { return c.XML(201, halfXML) },
+	}},
+	"stream fails halfway": {status: 500, body: idemhttp.TypeFailed, runs: 2, ending: ending{
+		gin:  func(c *gin.Context) { c.DataFromReader(201, -1, "text/plain", halfStream(), nil) },
+		echo: func(c echo.Context) error { return c.Stream(201, "text/plain", halfStream()) },
+	}},
+	"half a refusal": {status: 402, body: "half", runs: 2, ending: ending{
+		gin:  func(c *gin.Context) { c.DataFromReader(402, -1, "text/plain", halfStream(), nil) },
+		echo: func(c echo.Context) error { return c.Stream(402, "text/plain", halfStream()) },
+	}},
 }
+
+var (
+	receipt = template.Must(template.New("").Parse("<p>paid {{.Missing}}"))
+	halfXML = []any{strings.Repeat("x", 10_000), make(chan int)}
+)
+
+func halfStream() io.Reader { return iotest.TimeoutReader(strings.NewReader("half")) }
 
 func TestRouters(t *testing.T) {
 	pool, store := openDatabase(t)
@@ -146,10 +172,14 @@ func (s *service) check(t *testing.T, router http.Handler) {
 		assert.Equal(t, s.body, string(body))
 		assert.Equal(t, attempt == 1 && s.rows == 1, resp.Header.Get("Idempotent-Replayed") == "true", "replayed")
 	}
+	s.checkRows(t)
+	assert.EqualValues(t, s.runs, s.calls.Load(), "runs")
+}
+
+func (s *service) checkRows(t *testing.T) {
 	var rows int
 	require.NoError(t, s.pool.QueryRow(t.Context(), "SELECT count(*) FROM payments WHERE test = $1", t.Name()).Scan(&rows))
 	assert.Equal(t, s.rows, rows, "rows")
-	assert.EqualValues(t, s.runs, s.calls.Load(), "runs")
 }
 
 // repeating rolls the work back and runs it again, like a Runner that retries deadlocks.
