@@ -62,7 +62,7 @@ func (g *consumerGroup[D]) handle(_ context.Context, d D) error {
 		return err
 	}
 	body, seen := g.body(d), sighting{identity: identity}
-	if h, ok := idem.Delivery(d).(interface{ Header(name string) string }); ok {
+	if h, ok := idem.Delivery(d).(idem.HeaderGetter); ok {
 		seen.tenant, seen.errorHeader = h.Header(tenantHeader), h.Header(adapter.ErrorHeader)
 	}
 
