@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"runtime"
 	"runtime/metrics"
 	"strings"
@@ -19,8 +20,9 @@ import (
 )
 
 const (
-	backlog = 50_000
-	keys    = 1000
+	backlog       = 50_000
+	oneKeyBacklog = 5000
+	keys          = 1000
 )
 
 // BenchmarkDrain alternates between the plain backlog and one under a burden.
@@ -37,9 +39,7 @@ func BenchmarkDrain(b *testing.B) {
 			return s.drain(scaled(backlog))
 		}},
 		{"snapshot", func(s *system) drained {
-			tx, err := s.pool.BeginTx(s.b.Context(), pgx.TxOptions{BeginQuery: "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"})
-			require.NoError(s.b, err)
-			defer tx.Rollback(s.b.Context())
+			defer s.openSnapshot()()
 			return s.drain(scaled(backlog))
 		}},
 	} {
@@ -58,26 +58,17 @@ func BenchmarkDrain(b *testing.B) {
 	}
 }
 
-// BenchmarkOneKey shows the rate of a single key, which waits for each confirm and delete.
-func BenchmarkOneKey(b *testing.B) {
-	s, n := newSystem(b), scaled(1000)
-	var total drained
-	for b.Loop() {
-		s.enqueue(n, func(int) idemoutbox.Message { return idemoutbox.Message{Topic: s.name, Key: "one", Body: body} })
-		total.add(s.relay(n))
-	}
-	b.ReportMetric(total.rate(), "msgs/s")
-}
-
 // drained is the measurement of one or more runs.
 type drained struct {
 	messages           int
+	statements         int64
 	elapsed            time.Duration
 	heapSum, heapCount uint64 // samples of the live heap
 }
 
 func (d *drained) add(run drained) {
 	d.messages += run.messages
+	d.statements += run.statements
 	d.elapsed += run.elapsed
 	d.heapSum += run.heapSum
 	d.heapCount += run.heapCount
@@ -104,6 +95,27 @@ func (s *system) enqueue(n int, message func(i int) idemoutbox.Message) {
 	}
 }
 
+func (s *system) openSnapshot() (end func()) {
+	tx, err := s.pool.BeginTx(s.b.Context(), pgx.TxOptions{BeginQuery: "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"})
+	require.NoError(s.b, err)
+	return func() { require.NoError(s.b, tx.Rollback(s.b.Context())) }
+}
+
+// drainOneKey enqueues n messages of one key, and relays them.
+func (s *system) drainOneKey(n int) drained {
+	s.enqueue(n, func(int) idemoutbox.Message { return idemoutbox.Message{Topic: s.name, Key: "one", Body: body} })
+	return s.relay(n)
+}
+
+// drainZipf is drain with keys that follow Zipf's law: the first has 18 % of the messages.
+func (s *system) drainZipf(n int) drained {
+	zipf := rand.NewZipf(rand.New(rand.NewPCG(1, 2)), 1.1, 1, keys-1)
+	s.enqueue(n, func(int) idemoutbox.Message {
+		return idemoutbox.Message{Topic: s.name, Key: fmt.Sprint(zipf.Uint64()), Body: body}
+	})
+	return s.relay(n)
+}
+
 // drain enqueues n messages, spread over the keys, and relays them.
 func (s *system) drain(n int) drained {
 	s.enqueue(n, func(i int) idemoutbox.Message {
@@ -121,7 +133,7 @@ func (s *system) relay(n int) (result drained) {
 	defer stop()
 
 	var mu sync.Mutex
-	relay := &idemoutbox.Relay{Store: s.outbox, Publisher: publisher, Logger: slog.New(slog.DiscardHandler)}
+	relay := &idemoutbox.Relay{Store: s.relayed, Publisher: publisher, Logger: slog.New(slog.DiscardHandler)}
 	relay.Observe = func(_ context.Context, e idemoutbox.Event) {
 		if e.Result != idemoutbox.Published {
 			return
@@ -136,9 +148,10 @@ func (s *system) relay(n int) (result drained) {
 		}
 	}
 	runtime.GC()
+	s.statements.Store(0)
 	start := time.Now()
 	require.NoError(s.b, relay.Run(ctx))
-	result.elapsed = time.Since(start)
+	result.elapsed, result.statements = time.Since(start), s.statements.Load()
 
 	s.purge(n)
 	s.exec("TRUNCATE idem_outbox")

@@ -7,12 +7,15 @@ import (
 	"crypto/rand"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/pgstore"
 	"github.com/idem-go/idem/internal/servers"
 )
@@ -41,14 +44,28 @@ type system struct {
 	pool    *pgxpool.Pool
 	store   *pgstore.Store
 	outbox  *pgstore.Outbox
+	relayed idemoutbox.Store // the outbox as the relay gets it
 	channel *amqp.Channel
+
+	statements statementCounter
 }
+
+// statementCounter counts round trips to the database: pgx needs one for a prepared statement.
+type statementCounter struct{ atomic.Int64 }
+
+func (c *statementCounter) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceQueryStartData) context.Context {
+	c.Add(1)
+	return ctx
+}
+
+func (*statementCounter) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
 
 func newSystem(b *testing.B) *system {
 	s := &system{b: b, name: "idem_bench_" + strings.ToLower(rand.Text())}
 	config, err := pgxpool.ParseConfig(postgresDSN)
 	require.NoError(b, err)
 	config.ConnConfig.RuntimeParams["search_path"] = s.name
+	config.ConnConfig.Tracer = &s.statements
 	s.pool, err = pgxpool.NewWithConfig(b.Context(), config)
 	require.NoError(b, err)
 	b.Cleanup(s.pool.Close)
@@ -57,6 +74,7 @@ func newSystem(b *testing.B) *system {
 	}
 	s.store = pgstore.New(s.pool, pgstore.WithSchema(s.name))
 	s.outbox = s.store.Outbox(s.name)
+	s.relayed = s.outbox
 	require.NoError(b, s.outbox.Migrate(b.Context()))
 	b.Cleanup(func() { _, _ = s.pool.Exec(context.Background(), "DROP SCHEMA "+s.name+" CASCADE") })
 

@@ -22,14 +22,18 @@ var forwarderTime = flag.Duration("forwarder-time", 15*time.Second, "stop Waterm
 // one order over all messages, so it waits for each confirm before the next message.
 func BenchmarkAgainstWatermill(b *testing.B) {
 	s := newSystem(b)
-	var ours, theirs drained
+	var ours, oneKey, theirs drained
 	for b.Loop() {
 		ours.add(s.drain(scaled(backlog)))
+		oneKey.add(s.drainOneKey(scaled(oneKeyBacklog)))
 		theirs.add(s.drainWithWatermill(scaled(backlog)))
 	}
 	b.ReportMetric(ours.rate(), "idem-msgs/s")
 	b.ReportMetric(theirs.rate(), "watermill-msgs/s")
 	b.ReportMetric(ours.rate()/theirs.rate(), "x-watermill")
+	b.ReportMetric(oneKey.rate(), "one-key-msgs/s")
+	b.ReportMetric(oneKey.rate()/theirs.rate(), "one-key-x-watermill")
+	b.ReportMetric(float64(oneKey.statements)/float64(oneKey.messages), "one-key-trips/msg")
 }
 
 const forwarderTopic = "events"
