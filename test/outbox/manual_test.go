@@ -1,0 +1,105 @@
+package outbox
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/idem-go/idem/adapters/idemamqp"
+	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/pgstore"
+)
+
+const workers = 8
+
+// serve bills the orders of one queue, and announces each bill in another, until ctx ends.
+func serve(ctx context.Context, databaseURL, amqpURL, orders, billed string) error {
+	pool, err := openPool(ctx, databaseURL, workers) // each handler holds a connection
+	if err != nil {
+		return err
+	}
+	defer pool.Close()
+	relayPool, err := openPool(ctx, databaseURL, 4) // so that the relay never waits for a handler
+	if err != nil {
+		return err
+	}
+	defer relayPool.Close()
+	store, outbox := pgstore.New(pool), pgstore.NewOutbox(relayPool, "billing")
+	if err := errors.Join(store.Migrate(ctx), outbox.Migrate(ctx)); err != nil {
+		return err
+	}
+
+	handle := idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", func(ctx context.Context, d *idemamqp.Delivery) error {
+		tx, _ := pgstore.Tx(ctx, pool)
+		if err := writeBill(ctx, tx, d.Msg().Body); err != nil {
+			return err
+		}
+		return outbox.Enqueue(ctx, tx, idemoutbox.Message{Topic: billed, Key: d.Header("customer"), Body: d.Msg().Body})
+	})
+	receiver := &idemamqp.Receiver{Handle: handle, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
+
+	dial := func() (*amqp.Connection, error) { return amqp.Dial(amqpURL) }
+	publisher := idemamqp.NewPublisher(dial, "")
+	defer publisher.Close()
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher}
+
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return relay.Run(ctx) })
+	group.Go(func() error { return idemamqp.Run(ctx, dial, orders, receiver, workers, idemamqp.WithDeclare()) })
+	return group.Wait()
+}
+
+func openPool(ctx context.Context, url string, size int32) (*pgxpool.Pool, error) {
+	config, err := pgxpool.ParseConfig(url)
+	if err != nil {
+		return nil, err
+	}
+	config.MaxConns = size
+	return pgxpool.NewWithConfig(ctx, config)
+}
+
+// A slow order signals slowBegun, and keeps its connection until it receives from slowMayEnd.
+var slowBegun, slowMayEnd = make(chan struct{}, workers), make(chan struct{})
+
+func writeBill(ctx context.Context, tx pgx.Tx, order []byte) error {
+	if string(order) == "slow" {
+		slowBegun <- struct{}{}
+		<-slowMayEnd
+		return nil
+	}
+	_, err := tx.Exec(ctx, "SELECT $1::text::int", string(order))
+	return err
+}
+
+func TestTheManualsWiring(t *testing.T) {
+	t.Parallel()
+	ctx, databaseURL, orders, billed := t.Context(), newDatabase(t), newQueue(t), newQueue(t)
+	background(t, func(ctx context.Context) error { return serve(ctx, databaseURL, amqpURL, orders.name, billed.name) })
+
+	for i := range 40 {
+		orders.send(i/2, "500")
+	}
+	orders.send(20, "not a number")
+	await(t, "each order is billed once, or dead-lettered", func() bool { return billed.ready() == 20 && orders.deadLetters() == 1 })
+
+	for i := range workers {
+		orders.send(100+i, "slow")
+		<-slowBegun
+		t.Cleanup(func() { slowMayEnd <- struct{}{} })
+	}
+	pool, err := openPool(ctx, databaseURL, 1)
+	require.NoError(t, err)
+	defer pool.Close()
+	require.NoError(t, pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
+		return pgstore.NewOutbox(pool, "billing").Enqueue(ctx, tx, idemoutbox.Message{Topic: billed.name})
+	}))
+	await(t, "the relay publishes while all workers are busy", func() bool { return billed.ready() == 21 })
+}
