@@ -274,6 +274,26 @@ func TestAnUnreachableMaxAttemptsIsReportedOnce(t *testing.T) {
 	}
 }
 
+func TestARetryBehindAWrapperDoesNotRunOnAnExpiredClaim(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		guard, err := NewGenerational(WithLease(5 * time.Second))
+		require.NoError(t, err)
+		b, runs := newBroker(t, "a", "a"), new(diary)
+		b.Guard = struct{ IdempotencyGuard }{guard}
+		b.Backoff = func(int) time.Duration { return 20 * time.Second }
+		b.Handle = func(_ context.Context, m *message) error {
+			if runs.add(m.id); runs.len() == 1 {
+				return errBroken
+			}
+			return nil
+		}
+		b.consume(t, 2)
+		time.Sleep(time.Minute)
+		require.Equal(t, "a, a", b.acked.String())
+		require.Equal(t, 2, runs.len(), "one failure, and the duplicate's success")
+	})
+}
+
 type panickingGuard struct {
 	IdempotencyGuard
 	method string
@@ -286,6 +306,7 @@ func (g panickingGuard) TryBegin(ctx context.Context, id Identity) (Claim, State
 	return g.IdempotencyGuard.TryBegin(ctx, id)
 }
 
+func (g panickingGuard) Lease() time.Duration            { return defaultLease }
 func (g panickingGuard) Complete(context.Context, Claim) { panic("Complete") }
 func (g panickingGuard) Release(context.Context, Claim)  { panic("Release") }
 

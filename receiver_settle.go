@@ -215,8 +215,13 @@ type heldClaim struct {
 
 // coversAnotherRun reports whether the claim of an earlier attempt is sure to last. A claim in a
 // store may have gone to another replica, and one that is half a lease old might end during the run.
+// Behind a wrapper that hides the lease, any claim might.
 func (c *heldClaim) coversAnotherRun() bool {
-	return c.held && c.claim.isLocal() && time.Since(c.since) < leaseOf(c.guard)/2
+	if !c.held || !c.claim.isLocal() {
+		return false
+	}
+	guard, ok := c.guard.(leaser)
+	return ok && time.Since(c.since) < guard.Lease()/2
 }
 
 // begin claims the message for a run that begins now. The error is a panic of the guard.
@@ -254,9 +259,11 @@ func (c *heldClaim) awaitsStore() bool {
 // nowAfter is time.Now at half the cost: it reads only the monotonic clock.
 func nowAfter(earlier time.Time) time.Time { return earlier.Add(time.Since(earlier)) }
 
+type leaser interface{ Lease() time.Duration }
+
 // leaseOf returns how long a claim of the guard lasts.
 func leaseOf(guard IdempotencyGuard) time.Duration {
-	if g, ok := guard.(interface{ Lease() time.Duration }); ok && g.Lease() > 0 {
+	if g, ok := guard.(leaser); ok && g.Lease() > 0 {
 		return g.Lease()
 	}
 	return defaultLease
