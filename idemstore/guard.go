@@ -67,6 +67,7 @@ func NewGuard(s Store, name string, opts ...Option) (*Guard, error) {
 		logger:          slog.Default(),
 		completions:     completionQueue{calls: calls, minBackoff: completionBackoff, maxBackoff: completionBackoff},
 		backgroundCalls: calls,
+		recovery:        recovery{unreleased: map[ID]unreleasedClaim{}},
 	}
 	for _, opt := range opts {
 		opt(g)
@@ -88,9 +89,9 @@ func (g *Guard) TryBegin(ctx context.Context, id idem.Identity) (idem.Claim, ide
 		return local, state
 	}
 	c, sent := Claim{ID: g.id(id), Token: NewToken()}, time.Now()
-	switch g.tryClaim(ctx, c) {
+	switch state, written := g.tryClaim(ctx, c); state {
 	case idem.Begun:
-		g.startRenewal(local, c, sent)
+		g.startRenewal(local, c, g.firstRenewal(sent, written))
 		// The claim may have expired already, or another replica's completion may be on its way.
 		if g.failClosed && (time.Since(sent) >= g.lease || !g.storeRecovered()) {
 			g.Release(ctx, local)

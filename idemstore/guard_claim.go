@@ -26,29 +26,30 @@ type heldClaim struct {
 	renewal *renewal
 }
 
-// tryClaim claims a message in the store, and decides whether it may run.
-func (g *Guard) tryClaim(ctx context.Context, c Claim) idem.State {
+// tryClaim claims a message in the store, and decides whether it may run. Only a guard that fails
+// open begins a message whose claim it hasn't written.
+func (g *Guard) tryClaim(ctx context.Context, c Claim) (state idem.State, written bool) {
 	var won bool
-	err := g.write(ctx, c.ID, func(ctx context.Context) (err error) {
+	err := g.writeClaim(ctx, c.ID, func(ctx context.Context) (err error) {
 		won, err = g.store.Claim(ctx, c, g.lease)
 		return err
 	})
 	if won {
-		return idem.Begun
+		return idem.Begun, true
 	}
 	if err != nil && !g.failClosed {
-		return g.decideWithoutClaim(ctx, c)
+		return g.decideWithoutClaim(ctx, c), false
 	}
 	status, err := g.lookup(ctx, c)
 	switch {
 	case err != nil: // a refused claim must not begin because the lookup fails
-		return idem.InFlight
+		return idem.InFlight, false
 	case status == claimDone:
-		return idem.Completed
+		return idem.Completed, false
 	case status == claimMine: // the response to the claim was lost
-		return idem.Begun
+		return idem.Begun, true
 	default: // it is another's, or was a moment ago
-		return idem.InFlight
+		return idem.InFlight, false
 	}
 }
 
@@ -100,19 +101,30 @@ func (g *Guard) lookup(ctx context.Context, c Claim) (claimStatus, error) {
 	}
 }
 
+// firstRenewal returns when to renew a claim that was sent at that time. A renewal also writes a
+// missing claim, which keeps duplicates away as soon as the store is back.
+func (g *Guard) firstRenewal(sent time.Time, written bool) time.Time {
+	if !written {
+		return time.Now().Add(probeEvery / 2)
+	}
+	return sent.Add(g.renewalInterval())
+}
+
+func (g *Guard) renewalInterval() time.Duration { return g.lease / renewalsPerLease }
+
 // startRenewal renews c until stopRenewal, or until the lease of the guard in memory is over,
 // since the local claim settles nothing after that.
-func (g *Guard) startRenewal(local idem.Claim, c Claim, sent time.Time) {
+func (g *Guard) startRenewal(local idem.Claim, c Claim, first time.Time) {
 	renew := func(ctx context.Context) error {
 		_, err := g.store.Renew(ctx, c, g.lease)
 		return err
 	}
 	r := &renewal{
 		// Renewal goes on when the claim is another's, which may soon be released.
-		renew:    func() (bool, error) { return true, g.write(context.Background(), c.ID, renew) },
+		renew:    func() (bool, error) { return true, g.writeClaim(context.Background(), c.ID, renew) },
 		lost:     func() {},
-		since:    sent,
-		interval: g.lease / renewalsPerLease,
+		since:    first.Add(-g.renewalInterval()),
+		interval: g.renewalInterval(),
 		ttl:      g.lease,
 		limit:    g.local.Lease(),
 	}

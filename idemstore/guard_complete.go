@@ -46,7 +46,7 @@ func (g *Guard) retryCompletion(held heldClaim) {
 }
 
 func (g *Guard) writeCompletion(ctx context.Context, held heldClaim) error {
-	return g.write(ctx, held.claim.ID, func(ctx context.Context) error {
+	return g.writeClaim(ctx, held.claim.ID, func(ctx context.Context) error {
 		err := g.store.Complete(ctx, held.claim, nil, g.window)
 		if !errors.Is(err, ErrLost) {
 			return err

@@ -5,6 +5,7 @@ package idemstore
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -170,5 +171,48 @@ func TestAClaimThatExpiredBeforeItsResponseDoesNotBegin(t *testing.T) {
 		_, guard := newPaymentReceiver(t, lateStore{NewMemory()}, nil, FailClosed())
 		_, state := guard.TryBegin(t.Context(), idem.ID("a"))
 		require.Equal(t, idem.InFlight, state)
+	})
+}
+
+// The run begins during a short cut, without a claim, and goes on long after it.
+func TestARunThatFailedOpenIsClaimedWhenTheStoreIsBack(t *testing.T) {
+	for name, isRetry := range map[string]bool{"a new message": false, "a retry": true} {
+		synctest.Test(t, func(t *testing.T) {
+			cutOff, id := newSharedStore(), idem.ID("a")
+			_, guard := newPaymentReceiver(t, cutOff, nil)
+			_, other := newPaymentReceiver(t, cutOff.Memory, nil)
+			var claim idem.Claim
+			if isRetry {
+				claim, _ = guard.TryBegin(t.Context(), id)
+			}
+			cutOff.cutFor(2 * time.Second)
+			for range 2 { // what a Receiver does before each attempt
+				guard.Release(t.Context(), claim)
+				claim, _ = guard.TryBegin(t.Context(), id)
+			}
+			time.Sleep(3 * time.Second)
+			for range 30 {
+				duplicate, state := other.TryBegin(t.Context(), id)
+				other.Release(t.Context(), duplicate)
+				assert.Equal(t, idem.InFlight, state, name)
+				time.Sleep(time.Second)
+			}
+			guard.Complete(t.Context(), claim)
+		})
+	}
+}
+
+func TestAGuardDoesNotTakeItsUnreleasedClaimForAnothers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, log := newSharedStore(), new(strings.Builder)
+		guard, err := NewGuard(store, "billing", WithLogger(slog.New(slog.NewTextHandler(log, nil))))
+		require.NoError(t, err)
+		claim, _ := guard.TryBegin(t.Context(), idem.ID("a"))
+		store.cutFor(2 * time.Second)
+		guard.Release(t.Context(), claim)
+		claim, _ = guard.TryBegin(t.Context(), idem.ID("a"))
+		guard.Complete(t.Context(), claim)
+		require.NoError(t, guard.Close(t.Context()))
+		require.NotContains(t, log.String(), "handled twice")
 	})
 }

@@ -2,6 +2,7 @@ package idemstore
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -16,7 +17,7 @@ type recovery struct {
 	mu         sync.Mutex
 	timer      *time.Timer
 	closed     bool
-	unreleased []unreleasedClaim // the oldest first
+	unreleased map[ID]unreleasedClaim
 }
 
 // unreleasedClaim is a claim whose release has failed. It blocks its message until it expires.
@@ -29,12 +30,11 @@ type unreleasedClaim struct {
 // write that fails schedules the next recovery.
 func (g *Guard) recoverStore() {
 	ctx := context.Background()
-	claims := g.recovery.takeUnreleased()
-	for i, c := range claims {
+	for _, c := range g.recovery.allUnreleased() {
 		if g.writeRelease(ctx, c.Claim) != nil {
-			g.recovery.addUnreleased(claims[i:]...)
 			return
 		}
+		g.recovery.removeUnreleased(c.Claim)
 	}
 	if g.StoreDown() {
 		// Only a claim shows it: a store that is full still deletes and reads.
@@ -44,6 +44,20 @@ func (g *Guard) recoverStore() {
 			return err
 		})
 	}
+}
+
+// writeClaim is write for a call that takes, renews or completes a claim. It first repeats a release
+// of that id that has failed, or else this process would take its own old claim for another's.
+func (g *Guard) writeClaim(ctx context.Context, id ID, call storeCall) error {
+	return g.write(ctx, id, func(ctx context.Context) error {
+		if old, found := g.recovery.findUnreleased(id); found {
+			if err := g.store.Release(ctx, old); err != nil {
+				return err
+			}
+			g.recovery.removeUnreleased(old)
+		}
+		return call(ctx)
+	})
 }
 
 // schedule has run called after recoveryDelay, in place of an earlier appointment.
@@ -59,21 +73,38 @@ func (r *recovery) schedule(run func()) {
 	}
 }
 
-// addUnreleased keeps the latest maxPending claims. The others end with their lease.
-func (r *recovery) addUnreleased(claims ...unreleasedClaim) {
+// addUnreleased keeps up to maxPending claims; the others end with their lease. Of one id it keeps
+// the first, since writeClaim has sent no later one.
+func (r *recovery) addUnreleased(c unreleasedClaim) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.unreleased = append(r.unreleased, claims...)
-	r.unreleased = r.unreleased[max(0, len(r.unreleased)-maxPending):]
+	if _, found := r.unreleased[c.ID]; !found && len(r.unreleased) < maxPending {
+		r.unreleased[c.ID] = c
+	}
 }
 
-// takeUnreleased returns the claims that may still be in the store.
-func (r *recovery) takeUnreleased() []unreleasedClaim {
+func (r *recovery) findUnreleased(id ID) (Claim, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	claims, now := r.unreleased, time.Now()
-	r.unreleased = nil
-	return slices.DeleteFunc(claims, func(c unreleasedClaim) bool { return now.After(c.expires) })
+	c, found := r.unreleased[id]
+	return c.Claim, found
+}
+
+func (r *recovery) removeUnreleased(c Claim) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.unreleased[c.ID].Claim == c {
+		delete(r.unreleased, c.ID)
+	}
+}
+
+// allUnreleased forgets the claims that have expired, and returns the others.
+func (r *recovery) allUnreleased() []unreleasedClaim {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	now := time.Now()
+	maps.DeleteFunc(r.unreleased, func(_ ID, c unreleasedClaim) bool { return now.After(c.expires) })
+	return slices.Collect(maps.Values(r.unreleased))
 }
 
 func (r *recovery) close() {
