@@ -1,0 +1,90 @@
+package simulation
+
+import (
+	"time"
+
+	"github.com/idem-go/idem"
+)
+
+// checkStop is for a Consume that has returned.
+func (p *process) checkStop(err error) {
+	switch drained := p.stoppedAt + p.drain(); {
+	case err != nil, !p.reached(p.stoppedAt):
+		p.fail(progress, "Consume of %v has returned %v", p, err)
+	case p.past(drained + time.Second):
+		p.fail(stopsInTime, "Consume of %v has taken %v to stop", p, p.now()-p.stoppedAt)
+	case len(p.held) > 0 && !p.reached(drained):
+		p.fail(settledOnce, "Consume has returned within Drain, and left %v", p.held[0])
+	}
+}
+
+func (d *delivery) checkMissedDeadline() {
+	if d.isOpen() && d.message.holder == d && d.replica.brokerLink.healthyFor(d.AckDeadline) {
+		d.fail(deadlineKept, "%v has missed its deadline", d)
+	}
+}
+
+// checkNotIdling checks a process that no server keeps waiting.
+func (p *process) checkNotIdling() {
+	broker, store := p.replica.brokerLink, p.replica.storeLink
+	if broker.calls > 0 || store.calls > 0 || !store.healthyFor(p.Lease+maxLateness+2*guardRecovery) {
+		return
+	}
+	stopping, idleWorker := p.reached(p.stoppedAt), len(p.running) < p.workers()
+	if idleWorker && !stopping && !p.fetching && len(p.held) < p.maxUnsettled() {
+		p.fail(noIdling, "%v has an idle worker, but doesn't fetch", p)
+	}
+	for _, d := range p.held {
+		switch {
+		case d.isRunning():
+		case stopping:
+			p.fail(noIdling, "%v is kept after the stop", d)
+		case p.reached(d.lossNoticed()):
+			p.fail(noIdling, "%v is kept though it is lost", d)
+		case d.isOverdue() && d.hasHoldTimeout() && !d.maySitOutStoreOutage():
+			p.fail(limitsHold, "%v is kept beyond HoldTimeout", d)
+		case idleWorker && d.isDue():
+			p.fail(noIdling, "%v could run", d)
+		}
+	}
+}
+
+// lossNoticed returns by when the Receiver is told that d is lost.
+func (d *delivery) lossNoticed() moment {
+	if d.Broker == plainBroker {
+		return never
+	}
+	return d.lostAt + d.AckDeadline/3
+}
+
+// isDue reports whether d has no backoff, duplicate or group to wait for.
+func (d *delivery) isDue() bool {
+	for _, other := range d.job.deliveries {
+		if other.process != d.process && d.Guard.shared() || other != d && other.process == d.process && other.doneAt == never {
+			return false
+		}
+		if other.process == d.process && !d.past(max(other.lastRun().end, other.calledAt)+d.longestBackoff()) {
+			return false
+		}
+	}
+	return d.isOpen() && (d.job.group == "" || d.leadsGroup())
+}
+
+func (d *delivery) leadsGroup() bool {
+	for _, other := range d.deliveries {
+		if other == d || other.job.group != d.job.group || other.position() > d.index {
+			continue
+		}
+		deadLettered := other.BrokerDeadLetters && other.isLast() && other.settled == idem.Requeue
+		if other.doneAt == never || other.mayHaveLeftAlone() && !deadLettered && !d.past(other.doneAt+redeliveryWait) {
+			return false
+		}
+	}
+	return true
+}
+
+// maySitOutStoreOutage reports whether d may have begun a wait without a deadline, so as to save
+// its deliveries.
+func (d *delivery) maySitOutStoreOutage() bool {
+	return d.savesDeliveries() && !d.Wrapped && d.replica.storeLink.lastFailure+guardRecovery >= d.arrivedAt
+}
