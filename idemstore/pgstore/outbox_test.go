@@ -156,6 +156,51 @@ func TestOutboxDeletesByPrimaryKeyAfterAVacuum(t *testing.T) {
 	require.Contains(t, plan, "idem_outbox_pkey")
 }
 
+// outboxStatements records what a pool sends.
+type outboxStatements []pgx.TraceQueryStartData
+
+func (s *outboxStatements) TraceQueryStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
+	*s = append(*s, data)
+	return ctx
+}
+
+func (*outboxStatements) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+
+func TestOutboxReadsARunNotTheBacklog(t *testing.T) {
+	t.Parallel()
+	var sent outboxStatements
+	store, outbox := newOutboxStore(t, func(c *pgxpool.Config) { c.ConnConfig.Tracer = &sent })
+	enqueueKeys(t, store.pool, outbox, 5000, 1)
+	enqueueKeys(t, store.pool, outbox, 5000, 2)
+	for _, statistics := range []string{"missing", "fresh"} {
+		sent = nil
+		page, err := outbox.Fetch(t.Context(), idemoutbox.Scan{Limit: 100, MaxBytes: 1 << 20, Focus: &idemoutbox.Focus{Keys: []string{"0", "1"}, Depth: 5}})
+		require.NoError(t, err)
+		require.Len(t, page.Records, 10)
+		for _, statement := range sent {
+			var plan string
+			require.NoError(t, store.pool.QueryRow(t.Context(), "EXPLAIN (ANALYZE, FORMAT YAML) "+statement.SQL, statement.Args...).Scan(&plan))
+			require.NotRegexp(t, `(Actual Rows|Rows Removed by Filter): \d{3}`, plan, "with %s statistics", statistics)
+		}
+		_, err = store.pool.Exec(t.Context(), "ANALYZE "+store.schema+".idem_outbox")
+		require.NoError(t, err)
+	}
+}
+
+// A failover between the two statements of a Fetch could otherwise yield any message of a key.
+func TestOutboxLoadsOnlyTheRowThatItChose(t *testing.T) {
+	t.Parallel()
+	store, outbox := newOutboxStore(t)
+	enqueueKeys(t, store.pool, outbox, 1, 1)
+	replacing := pgtest.Pool(t, pgtest.DSN(), func(c *pgxpool.Config) {
+		c.PrepareConn = func(ctx context.Context, _ *pgx.Conn) (bool, error) {
+			_, err := store.pool.Exec(ctx, "UPDATE "+store.schema+".idem_outbox SET created_at = now()")
+			return true, err
+		}
+	})
+	require.Zero(t, drainOutbox(t, New(replacing, WithSchema(store.schema)).Outbox(outbox.Name())))
+}
+
 func enqueueKeys(t *testing.T, pool *pgxpool.Pool, outbox *Outbox, messages, keys int) {
 	msgs := make([]idemoutbox.Message, messages)
 	for i := range msgs {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"math"
 	"net/url"
 	"path/filepath"
 	"strings"
@@ -134,6 +135,11 @@ func TestOutboxOnMySQLReadsAPageNotTheBacklog(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, page.Records, 10)
 		require.Less(t, reads()-before, 300, "%d keys", keys)
+
+		before = reads()
+		run := idemoutbox.Scan{After: math.MaxInt64, Limit: 10, MaxBytes: 1 << 20, Focus: &idemoutbox.Focus{Keys: []string{"0", "1"}, Depth: 3}}
+		require.Len(t, fetch(t, outbox, run).Records, 2*min(3, len(msgs)/keys))
+		require.Less(t, reads()-before, 150, "runs among %d keys", keys)
 	}
 }
 
