@@ -20,14 +20,13 @@ const (
 type change struct {
 	verb      string
 	statement string // with %s for the condition
-	where     string // what the rows must meet, besides being those that were fetched
 	unwritten string // holds for a row that is still to be written
 	params    params
 }
 
 // Delete implements idemoutbox.Store.
 func (t *Table) Delete(ctx context.Context, seqs []int64) error {
-	c := change{verb: "delete", statement: t.dialect.deleteUnlocked, where: "TRUE", unwritten: "TRUE", params: params{}}
+	c := change{verb: "delete", statement: t.dialect.deleteUnlocked, unwritten: "TRUE", params: params{}}
 	locked, err := t.apply(ctx, c, seqs, fetchedStamps(ctx))
 	if err != nil {
 		return err
@@ -40,6 +39,15 @@ const setFailure = " SET state = @state, attempts = @attempts, last_error = @err
 
 // Fail implements idemoutbox.Store.
 func (t *Table) Fail(ctx context.Context, token string, failures []idemoutbox.Failure) error {
+	c := change{verb: "record failures", statement: t.dialect.failUnlocked, unwritten: "attempts < @attempts"}
+	// Within the UPDATE, MySQL would lock the lease for as long as that waits. A takeover between
+	// the two statements costs no order: each failed message was next in line for its key.
+	held, err := query(ctx, t, c.verb, "SELECT 1 FROM {idem_outbox_leases} WHERE outbox = @outbox AND token = @token",
+		params{"token": token}, scanValue[int])
+	if len(held) == 0 {
+		return err
+	}
+
 	alike := map[idemoutbox.Failure][]int64{}
 	for _, f := range failures {
 		group := f
@@ -47,16 +55,10 @@ func (t *Table) Fail(ctx context.Context, token string, failures []idemoutbox.Fa
 		alike[group] = append(alike[group], f.Seq)
 	}
 
-	c := change{
-		verb:      "record failures",
-		statement: t.dialect.failUnlocked,
-		where:     "(SELECT token FROM {idem_outbox_leases} l WHERE l.outbox = @outbox) = @token",
-		unwritten: "attempts < @attempts",
-	}
 	stamps := fetchedStamps(ctx)
 	var locked []int64
 	for f, seqs := range alike {
-		c.params = params{"token": token, "state": "retrying", "attempts": f.Attempts, "error": errorText(f.Error), "micros": f.Backoff.Microseconds()}
+		c.params = params{"state": "retrying", "attempts": f.Attempts, "error": errorText(f.Error), "micros": f.Backoff.Microseconds()}
 		if f.Park {
 			c.params["state"] = "parked"
 		}
@@ -70,11 +72,11 @@ func (t *Table) Fail(ctx context.Context, token string, failures []idemoutbox.Fa
 }
 
 // apply makes a change to the rows of seqs, and returns those that it skipped as locked. Waiting
-// for one row would hold up the keys of all the others, and on MySQL the lease too.
+// for one row would hold up the keys of all the others.
 func (t *Table) apply(ctx context.Context, c change, seqs []int64, stamps stamps) (locked []int64, err error) {
 	for chunk := range slices.Chunk(seqs, t.dialect.maxSeqs) {
 		c.params["seqs"] = chunk
-		where := "{in seqs} AND outbox = @outbox AND " + c.where
+		where := "{in seqs} AND outbox = @outbox"
 		if known, ok := stamps.of(chunk); ok {
 			c.params["stamps"], c.params["pairs"] = known, pairs{chunk, known}
 			where += " AND {stamped}"

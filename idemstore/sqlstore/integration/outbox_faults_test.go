@@ -123,6 +123,32 @@ func TestOutboxLockedRowDelaysOnlyItsKey(t *testing.T) {
 	})
 }
 
+// SKIP LOCKED doesn't help against the lock on a gap of an index.
+func TestOutboxKeepsItsLeaseWhileAWriteWaitsOnMySQL(t *testing.T) {
+	t.Parallel()
+	ctx, db := t.Context(), openMySQL(t, nil)
+	outbox := migratedOutbox(t, db, MySQL)
+	commitMessages(t, db, outbox, keyed("a1")...)
+	_, err := outbox.Acquire(ctx, "holder", time.Hour)
+	require.NoError(t, err)
+	operator, err := db.BeginTx(ctx, nil)
+	require.NoError(t, err)
+	defer operator.Rollback()
+	_, err = operator.ExecContext(ctx, "UPDATE idem_outbox FORCE INDEX (idem_outbox_lanes) SET topic = 'fixed' WHERE outbox = ? AND state = 'retrying'", outbox.Name())
+	require.NoError(t, err)
+
+	failed := make(chan error, 1)
+	go func() { failed <- outbox.Fail(ctx, "holder", []idemoutbox.Failure{{Seq: 1, Attempts: 1}}) }()
+	require.Eventually(t, func() bool {
+		return db.QueryRowContext(ctx, "SELECT 1 FROM information_schema.processlist WHERE db = DATABASE() AND info LIKE 'UPDATE%'").Scan(new(int)) == nil
+	}, time.Minute, 20*time.Millisecond)
+	held, err := outbox.Acquire(ctx, "holder", time.Hour)
+	require.NoError(t, err)
+	require.True(t, held)
+	require.NoError(t, operator.Commit())
+	require.NoError(t, <-failed)
+}
+
 func TestOutboxDiscardsAReadOnlyConnection(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, d database) {
