@@ -16,6 +16,7 @@ func (s *Store) Claim(ctx context.Context, c idemstore.Claim, lease time.Duratio
 	if s.dialect.sessionLocks {
 		pool, err := s.poolSession(ctx)
 		if err != nil {
+			s.connectAfterDeadline(ctx)
 			return false, s.wrapError("claim", err)
 		}
 		v["lock"] = s.lockName(pool, c.ID)

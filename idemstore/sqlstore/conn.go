@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
@@ -23,6 +24,22 @@ func withConn(ctx context.Context, db *sql.DB, use func(*sql.Conn) error) error 
 		}
 		return err
 	})
+}
+
+// connectAfterDeadline opens a connection in the background if ctx has run out and the pool has no
+// idle one. database/sql stops connecting when the caller's context ends, so a caller whose deadline
+// is shorter than that takes, such as a guard, would never get one.
+func (s *Store) connectAfterDeadline(ctx context.Context) {
+	if !errors.Is(ctx.Err(), context.DeadlineExceeded) || s.db.Stats().Idle > 0 || s.connecting.Swap(true) {
+		return
+	}
+	go func() {
+		defer s.connecting.Store(false)
+		// The callers report the outage.
+		_, _ = sqlcommon.Call(context.Background(), s.timeout, func(ctx context.Context) (struct{}, error) {
+			return struct{}{}, s.db.PingContext(ctx)
+		})
+	}()
 }
 
 // discard closes a connection instead of returning it to the pool.

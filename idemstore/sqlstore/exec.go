@@ -93,6 +93,7 @@ func (s *Store) execInWork(ctx context.Context, tx Tx, text string, args []any) 
 // standalone commits the one statement that run sends, and retries it after a conflict. Without
 // autocommit that takes a transaction, for a read too: it would leave its snapshot on the connection.
 func (s *Store) standalone(ctx context.Context, run func(context.Context, Tx) error) error {
+	defer s.connectAfterDeadline(ctx)
 	pool, err := s.poolSession(ctx)
 	if err != nil {
 		return err

@@ -26,6 +26,7 @@ type Store struct {
 	running     sync.Map // the IDs whose work this process does in a transaction
 	sweeper     sqlcommon.Sweeper
 	session     atomic.Pointer[session] // see poolSession
+	connecting  atomic.Bool             // see connectAfterDeadline
 	warnedSites sync.Map                // the call sites that warnOnce has named
 }
 

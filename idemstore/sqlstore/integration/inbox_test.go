@@ -89,6 +89,23 @@ func TestWorkMayOutlastTheCallTimeout(t *testing.T) {
 	a.first("k", func(ctx context.Context) ([]byte, error) { return nil, a.sql(ctx, "SELECT pg_sleep(2.5)") })
 }
 
+func TestConnectingMayTakeLongerThanACall(t *testing.T) {
+	t.Parallel()
+	var config *pgx.ConnConfig
+	newAppOn(t, openPostgresWith(t, func(c *pgx.ConnConfig) { config = c }), PostgreSQL)
+	slow := stdlib.OptionAfterConnect(func(ctx context.Context, conn *pgx.Conn) error {
+		_, err := conn.Exec(ctx, "SELECT pg_sleep(0.6)")
+		return err
+	})
+	store := New(closed(t, stdlib.OpenDB(*config, slow)), PostgreSQL)
+	require.Eventually(t, func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond) // as a guard does
+		defer cancel()
+		_, _, err := store.Lookup(ctx, claimOf("k").ID)
+		return err == nil
+	}, 30*time.Second, 10*time.Millisecond)
+}
+
 // openBehindProxy is d.open with a proxy in front of the server, if there is a server.
 func openBehindProxy(t *testing.T, d database) (db *sql.DB, proxy *testproxy.Proxy) {
 	switch nameOf(d.dialect) {
