@@ -3,8 +3,13 @@ package faultsweep
 import (
 	"cmp"
 	"context"
+	"crypto/hmac"
+	"crypto/pbkdf2"
 	"crypto/rand"
+	"crypto/sha256"
 	"database/sql"
+	"encoding/base64"
+	"fmt"
 	"net/url"
 	"os"
 	"strings"
@@ -34,17 +39,10 @@ var backends = map[string]func(*testing.T) *backend{
 	"redis":   openRedis,
 }
 
-// Cases at once for one backend. Three of them share PostgreSQL's 100 connections with other tests.
-const (
-	postgresSlots = 10
-	otherSlots    = 24
-)
-
 // backend is a store with its driver and server.
 type backend struct {
 	addr    string
 	connect func(t *testing.T, addr string) *client
-	slots   chan struct{}
 
 	// These reach the server without faults. They are nil for Redis.
 	admin  *sql.DB
@@ -68,19 +66,19 @@ func newSchemaName() string { return "idem_sweep_" + strings.ToLower(rand.Text()
 func openPostgres(t *testing.T, driver string) *backend {
 	server, err := url.Parse(cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable"))
 	require.NoError(t, err)
-	schema := newSchemaName()
+	owner := openDB(t, "pgx", server.String())
+	if err := owner.PingContext(t.Context()); err != nil {
+		servers.Missing(t, "PostgreSQL", "IDEM_POSTGRES_DSN", server.Host, err)
+	}
+	schema, password := newSchemaName(), rand.Text() // the role has the schema's name
+	mustExec(t, owner, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD '%[2]s'; CREATE SCHEMA AUTHORIZATION %[1]s", schema, cheapVerifier(t, password, driver)))
+	t.Cleanup(func() { mustExec(t, owner, fmt.Sprintf("DROP SCHEMA %[1]s CASCADE; DROP ROLE %[1]s", schema)) })
 	dsn := func(addr string) string {
-		u, query := *server, server.Query()
-		query.Set("search_path", schema)
-		u.Host, u.RawQuery = addr, query.Encode()
+		u := *server
+		u.Host, u.User = addr, url.UserPassword(schema, password)
 		return u.String()
 	}
-	b := &backend{addr: server.Host, slots: make(chan struct{}, postgresSlots), admin: openDB(t, "pgx", dsn(server.Host))}
-	if err := b.admin.PingContext(t.Context()); err != nil {
-		servers.Missing(t, "PostgreSQL", "IDEM_POSTGRES_DSN", b.addr, err)
-	}
-	mustExec(t, b.admin, "CREATE SCHEMA "+schema)
-	t.Cleanup(func() { mustExec(t, b.admin, "DROP SCHEMA "+schema+" CASCADE") })
+	b := &backend{addr: server.Host, admin: openDB(t, "pgx", dsn(server.Host))}
 	b.migrate(t, sqlstore.PostgreSQL)
 	b.connect = func(t *testing.T, addr string) *client {
 		if driver == "" {
@@ -89,6 +87,24 @@ func openPostgres(t *testing.T, driver string) *backend {
 		return newSQLClient(openDB(t, driver, dsn(addr)), sqlstore.PostgreSQL)
 	}
 	return b
+}
+
+// cheapVerifier returns a SCRAM verifier with as few iterations as the driver accepts. With the
+// usual 4,096, logging in would take most of the sweep's time.
+func cheapVerifier(t *testing.T, password, driver string) string {
+	iterations, salt := 1, []byte(rand.Text())
+	if driver == "postgres" {
+		iterations = 1000
+	}
+	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
+	require.NoError(t, err)
+	key := func(name string) []byte {
+		mac := hmac.New(sha256.New, salted)
+		mac.Write([]byte(name))
+		return mac.Sum(nil)
+	}
+	stored, encode := sha256.Sum256(key("Client Key")), base64.StdEncoding.EncodeToString
+	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, encode(salt), encode(stored[:]), encode(key("Server Key")))
 }
 
 func openMySQL(t *testing.T) *backend {
@@ -102,7 +118,7 @@ func openMySQL(t *testing.T) *backend {
 	config.DBName = newSchemaName()
 	mustExec(t, server, "CREATE DATABASE "+config.DBName)
 	t.Cleanup(func() { mustExec(t, server, "DROP DATABASE "+config.DBName) })
-	b := &backend{addr: config.Addr, slots: make(chan struct{}, otherSlots), admin: openDB(t, "mysql", config.FormatDSN())}
+	b := &backend{addr: config.Addr, admin: openDB(t, "mysql", config.FormatDSN())}
 	b.migrate(t, sqlstore.MySQL)
 	b.connect = func(t *testing.T, addr string) *client {
 		proxied := config.Clone()
@@ -115,7 +131,7 @@ func openMySQL(t *testing.T) *backend {
 func openRedis(t *testing.T) *backend {
 	options, err := redis.ParseURL(cmp.Or(os.Getenv("IDEM_REDIS_URL"), "redis://127.0.0.1:6379/0"))
 	require.NoError(t, err)
-	b := &backend{addr: options.Addr, slots: make(chan struct{}, otherSlots)}
+	b := &backend{addr: options.Addr}
 	b.connect = func(_ *testing.T, addr string) *client {
 		proxied := *options
 		proxied.Addr, proxied.ContextTimeoutEnabled = addr, true
@@ -131,8 +147,8 @@ func openRedis(t *testing.T) *backend {
 }
 
 func (b *backend) migrate(t *testing.T, dialect sqlstore.Dialect) {
-	b.admin.SetMaxOpenConns(cap(b.slots) / 3)
-	b.admin.SetMaxIdleConns(cap(b.slots) / 3)
+	b.admin.SetMaxOpenConns(4)
+	b.admin.SetMaxIdleConns(4)
 	b.direct = sqlstore.New(b.admin, dialect, sqlstore.WithLogger(quiet))
 	require.NoError(t, b.direct.Migrate(t.Context()))
 	require.NoError(t, b.direct.Outbox("any").Migrate(t.Context()))

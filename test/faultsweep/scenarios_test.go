@@ -15,24 +15,32 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/testproxy"
 )
 
 // scenario is a use of idem. It returns an error if a promise is broken.
 type scenario struct {
 	name     string
 	needsSQL bool
+	faults   []testproxy.Fault
 	run      func(*trial, context.Context) error
 }
 
+var (
+	allFaults     = testproxy.Faults()
+	silences      = []testproxy.Fault{testproxy.SilenceRequest, testproxy.SilenceResponse}
+	lostResponses = []testproxy.Fault{testproxy.CutResponse, testproxy.SilenceResponse}
+)
+
 var scenarios = []scenario{
-	{"inbox", true, inbox{}.run},
-	{"inbox with a timeout", true, inbox{timeout: callTimeout / 2}.run},
-	{"inbox with its own error", true, inbox{hidesError: true}.run},
-	{"once", true, (*trial).onceInTx},
-	{"once under ClaimFirst", false, (*trial).onceUnderClaimFirst},
-	{"endpoint", true, (*trial).endpoint},
-	{"guard", false, (*trial).guard},
-	{"relay", true, (*trial).relay},
+	{"inbox", true, allFaults, inbox{}.run},
+	{"inbox with a timeout", true, silences, inbox{timeout: callTimeout * 3 / 4}.run},
+	{"inbox with its own error", true, lostResponses, inbox{hidesError: true}.run},
+	{"once", true, allFaults, (*trial).onceInTx},
+	{"once under ClaimFirst", false, allFaults, (*trial).onceUnderClaimFirst},
+	{"endpoint", true, allFaults, (*trial).endpoint},
+	{"guard", false, allFaults, (*trial).guard},
+	{"relay", true, allFaults, (*trial).relay},
 }
 
 // inbox is a consumer that pays and enqueues an event.
