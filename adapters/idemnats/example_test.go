@@ -11,6 +11,8 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemnats"
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/idemoutbox"
 )
 
 func consume(ctx context.Context, url, stream, deadPrefix string) error {
@@ -35,7 +37,7 @@ func consume(ctx context.Context, url, stream, deadPrefix string) error {
 	if err != nil {
 		return err
 	}
-	receiver := &idemnats.Receiver{Guard: guard, Handle: charge, MaxAttempts: 5, Timeout: time.Minute}
+	receiver := &idemnats.Receiver{Guard: guard, Handle: charge, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 	return idemnats.Run(ctx, js, stream, "billing", receiver, 16, idemnats.WithDeadLetterPrefix(deadPrefix))
 }
 
@@ -58,4 +60,34 @@ func ExampleNewDelivery() {
 	// Output:
 	// charged order 7
 	// Ack <nil>
+}
+
+func ExampleDeadLetters() {
+	var js jetstream.JetStream // from jetstream.New
+	ctx := context.Background()
+
+	letters := idemnats.NewDeadLetters(js, "dead.billing")
+	for letter, err := range letters.List(ctx, idemdlq.Filter{Limit: 10}) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(letter.ID, letter.MessageID, letter.Error)
+	}
+	moved, err := letters.Redrive(ctx, idemdlq.Filter{IDs: []string{"order-7"}}, nil)
+	fmt.Println(moved, err)
+}
+
+func ExamplePublisher_WithHook() {
+	var (
+		js     jetstream.JetStream // from jetstream.New
+		outbox idemoutbox.Store    // from NewOutbox of pgstore or sqlstore
+	)
+	publisher := idemnats.NewPublisher(js).WithHook(func(_ context.Context, m idemoutbox.Message, out *nats.Msg) error {
+		out.Header.Set("Event-Id", m.ID)
+		return nil
+	})
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher}
+	if err := relay.Run(context.Background()); err != nil {
+		log.Print(err)
+	}
 }

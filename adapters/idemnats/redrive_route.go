@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/logging"
 )
 
 // route is the way of a dead letter back to its consumer.
@@ -81,7 +83,10 @@ func (r *router) config(ctx context.Context, name string) (jetstream.StreamConfi
 	case err == nil:
 		config = stream.CachedInfo().Config
 	case errors.Is(err, jetstream.ErrStreamNotFound), errors.Is(err, jetstream.ErrInvalidStreamName):
-	case ctx.Err() != nil || !r.isDenied(name):
+	case ctx.Err() == nil && r.isDenied(name):
+		logging.Log(ctx, nil, slog.LevelWarn, "idemnats: a redrive can't check for subject transforms", "stream", name,
+			"hint", "allow $JS.API.STREAM.INFO for this stream")
+	default:
 		return config, fmt.Errorf("reading stream %q: %w", name, err)
 	}
 	r.configs[name] = config

@@ -2,6 +2,7 @@ package idemsqs_test
 
 import (
 	"context"
+	"encoding/base64"
 	"fmt"
 	"log"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemsqs"
+	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 )
 
@@ -21,7 +23,7 @@ func consume(ctx context.Context, config aws.Config, queueURL string) error {
 	if err != nil {
 		return err
 	}
-	receiver := &idemsqs.Receiver{Guard: guard, Handle: charge, MaxAttempts: 5, Timeout: time.Minute}
+	receiver := &idemsqs.Receiver{Guard: guard, Handle: charge, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 	return idemsqs.Run(ctx, sqs.NewFromConfig(config), queueURL, receiver, 16, // until ctx ends
 		idemsqs.WithDeadLetterQueue(queueURL+"-dead"))
 }
@@ -61,6 +63,37 @@ func ExampleNewPublisher() {
 		outbox idemoutbox.Store // from NewOutbox of pgstore or sqlstore
 	)
 	relay := &idemoutbox.Relay{Store: outbox, Publisher: idemsqs.NewPublisher(sqs.NewFromConfig(config))}
+	if err := relay.Run(context.Background()); err != nil {
+		log.Print(err)
+	}
+}
+
+func ExampleDeadLetters() {
+	var client *sqs.Client // from sqs.NewFromConfig
+	ctx := context.Background()
+
+	letters := idemsqs.NewDeadLetters(client, queueURL+"-dead", queueURL)
+	for letter, err := range letters.List(ctx, idemdlq.Filter{Limit: 10}) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(letter.ID, letter.MessageID, letter.Error)
+	}
+	moved, err := letters.Redrive(ctx, idemdlq.Filter{IDs: []string{"order-7"}}, nil)
+	fmt.Println(moved, err)
+}
+
+func ExamplePublisher_WithHook() {
+	var (
+		client *sqs.Client      // from sqs.NewFromConfig
+		outbox idemoutbox.Store // from NewOutbox of pgstore or sqlstore
+	)
+	publisher := idemsqs.NewPublisher(client).WithHook(
+		func(_ context.Context, m idemoutbox.Message, out *types.SendMessageBatchRequestEntry) error {
+			out.MessageBody = aws.String(base64.StdEncoding.EncodeToString(m.Body))
+			return nil
+		})
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher}
 	if err := relay.Run(context.Background()); err != nil {
 		log.Print(err)
 	}

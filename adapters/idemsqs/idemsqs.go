@@ -1,6 +1,5 @@
-// Package idemsqs handles the messages of an Amazon SQS queue with an [idem.Receiver], so
-// that a message that is delivered again is not handled twice. It is built on
-// github.com/aws/aws-sdk-go-v2.
+// Package idemsqs handles the messages of an Amazon SQS queue with an [idem.Receiver], which skips
+// duplicates, and publishes the messages of an outbox. It is built on github.com/aws/aws-sdk-go-v2.
 package idemsqs
 
 import (
