@@ -63,7 +63,7 @@ func NewDelivery(stream, consumer string, msg *nats.Msg, opts ...Option) *Delive
 var testSequence atomic.Uint64
 
 func newDelivery(s *source, msg jetstream.Msg) *Delivery {
-	d := &Delivery{source: s, msg: msg, firstPosition: restoreID(msg.Headers(), msg.Subject())}
+	d := &Delivery{source: s, msg: msg, firstPosition: restoreID(msg)}
 	if meta, err := msg.Metadata(); err != nil {
 		d.metaErr = err
 	} else {

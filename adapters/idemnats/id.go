@@ -3,6 +3,7 @@ package idemnats
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -42,24 +43,38 @@ func position(meta *jetstream.MsgMetadata) string {
 }
 
 // bindID limits the id of a redriven message to its subject, since other consumers may copy the
-// headers to the messages that they derive. It leaves out the data, which HeadersOnly removes.
-func bindID(header nats.Header, subject string) {
-	if id := cmp.Or(header.Get(msgIDHeader), header.Get(positionHeader)); id != "" {
-		header.Set(adapter.FirstIDHeader, adapter.EncodeFirstID(id, subject, nil))
+// headers to the messages that they derive. A publisher's id also holds for the same data on another
+// subject, where a mirror or source may put it.
+func bindID(msg *nats.Msg, subject string) {
+	publishersID := msg.Header.Get(msgIDHeader)
+	if id := cmp.Or(publishersID, msg.Header.Get(positionHeader)); id != "" {
+		msg.Header.Set(adapter.FirstIDHeader, adapter.EncodeFirstID(id, subject, nil))
 	}
+	if publishersID != "" && len(msg.Data) > 0 {
+		msg.Header.Add(adapter.FirstIDHeader, adapter.EncodeFirstID(publishersID, "", msg.Data))
+	}
+}
+
+// isInherited reports whether bindID has written the headers of msg for another message.
+func isInherited(msg jetstream.Msg) bool {
+	bindings := msg.Headers().Values(adapter.FirstIDHeader)
+	return len(bindings) > 0 && !slices.ContainsFunc(bindings, func(binding string) bool {
+		return adapter.DecodeFirstID(binding, msg.Subject(), nil) != "" || adapter.DecodeFirstID(binding, "", msg.Data()) != ""
+	})
 }
 
 // restoreID gives a redriven message the headers that it was published with, so that a handler that
 // forwards them passes on no id of ours. It returns the message's first position, if that is its id.
-func restoreID(header nats.Header, subject string) (firstPosition string) {
+func restoreID(msg jetstream.Msg) (firstPosition string) {
+	header := msg.Headers()
 	if header.Get(jetstream.MsgIDHeader) != "" {
 		return ""
 	}
-	id, firstPosition, binding := header.Get(msgIDHeader), header.Get(positionHeader), header.Get(adapter.FirstIDHeader)
+	id, firstPosition, inherited := header.Get(msgIDHeader), header.Get(positionHeader), isInherited(msg)
 	header.Del(msgIDHeader)
 	header.Del(positionHeader)
 	header.Del(adapter.FirstIDHeader)
-	if binding != "" && adapter.DecodeFirstID(binding, subject, nil) == "" {
+	if inherited {
 		return ""
 	}
 	if id != "" {

@@ -87,7 +87,7 @@ func (l *DeadLetters) republish(ctx context.Context, letter *jetstream.RawStream
 	}
 
 	msg := to.message(letter)
-	bindID(msg.Header, to.stored)
+	bindID(msg, to.stored)
 	_, err := store(ctx, l.js, msg)
 	for _, name := range []string{adapter.FirstIDHeader, positionHeader} { // the message fitted without these
 		if isTooLarge(err) && msg.Header.Get(name) != "" {

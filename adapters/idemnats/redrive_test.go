@@ -125,6 +125,19 @@ func TestDerivedMessagesDoNotInheritTheIDOfARedrivenOne(t *testing.T) {
 	}
 }
 
+func TestARedrivenMessageKeepsItsIDOnAnotherSubject(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t)
+	q.publishMsg(nats.Header{jetstream.MsgIDHeader: {"a"}}, []byte("order"))
+	q.requireRedrive(false)
+	redriven, err := q.stream.GetLastMsgForSubject(t.Context(), q.name)
+	require.NoError(t, err)
+	mirrored := &nats.Msg{Subject: "eu.orders", Header: redriven.Header, Data: redriven.Data}
+	require.Equal(t, "a", idOf(NewDelivery("EU", consumerName, mirrored)))
+	mirrored.Data = []byte("derived")
+	require.NotEqual(t, "a", idOf(NewDelivery("EU", consumerName, mirrored)))
+}
+
 func TestADeadLetterThatAnotherRedriveHasDeletedIsNoError(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t)
