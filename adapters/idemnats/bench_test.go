@@ -26,7 +26,7 @@ func BenchmarkBacklog(b *testing.B) {
 	}
 	q := newQueue(b)
 	q.publishAll(adaptertest.IDs(messages + idem.MaxUnsettled)) // so that the last fetch doesn't wait
-	proxy, js := connectByProxy(b)
+	proxy, js := q.connectByProxy()
 	proxy.SetLatency(2 * time.Millisecond)
 	adaptertest.Compare(b, messages,
 		func() time.Duration { return q.timeRun(js, messages) },

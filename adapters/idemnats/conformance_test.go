@@ -89,7 +89,7 @@ func TestConsumerThroughAWrapper(t *testing.T) {
 func testConsumer(t *testing.T, through func(jetstream.JetStream) jetstream.JetStream) {
 	idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
 		q := newQueue(t)
-		proxy, js := connectByProxy(t)
+		proxy, js := q.connectByProxy()
 		return idemtest.Consumer[*Delivery]{
 			Publish: func(_ testing.TB, ids ...string) { q.publishAll(ids) },
 			Run: func(ctx context.Context, r *Receiver, workers int) error {
@@ -112,7 +112,7 @@ func testConsumer(t *testing.T, through func(jetstream.JetStream) jetstream.JetS
 }
 
 func (q *queue) runner(consumer string, opts ...Option) func(context.Context, *Receiver, int) error {
-	js := connect(q)
+	js := connectTo(q, q.url())
 	return func(ctx context.Context, r *Receiver, workers int) error {
 		return Run(ctx, js, q.name, consumer, r, workers, opts...)
 	}
@@ -141,7 +141,9 @@ func TestDeadLetters(t *testing.T) {
 	for name, withID := range map[string]bool{"with ids": true, "without ids": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] { return newQueue(t).deadLetterSetup(withID) })
+			idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
+				return newClusterQueue(t).deadLetterSetup(withID)
+			})
 		})
 	}
 }

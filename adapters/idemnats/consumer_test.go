@@ -157,7 +157,7 @@ func TestALateLastDeliveryRuns(t *testing.T) {
 func TestASilentServerIsReported(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, withAckWait(3*time.Second))
-	proxy, js := connectByProxy(t)
+	proxy, js := q.connectByProxy()
 	var ran adaptertest.List
 	var logs adaptertest.Log
 	r := &Receiver{Handle: record(&ran, errHandler), Logger: logs.Logger()}

@@ -25,6 +25,7 @@ func (q *queue) createDeadLetters() (jetstream.Stream, Option) {
 	})
 	require.NoError(q, err)
 	q.Cleanup(func() { _ = q.js.DeleteStream(context.Background(), q.name+"_DEAD") })
+	q.awaitStream(q.deadPrefix() + ".>")
 	return dead, WithDeadLetterPrefix(q.deadPrefix())
 }
 

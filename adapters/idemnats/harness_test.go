@@ -30,9 +30,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func serverURL() string {
-	return cmp.Or(os.Getenv("IDEM_NATS_CLUSTER_URL"), os.Getenv("IDEM_NATS_URL"), nats.DefaultURL)
-}
+func serverURL() string { return cmp.Or(os.Getenv("IDEM_NATS_URL"), nats.DefaultURL) }
 
 func succeed(context.Context, *Delivery) error { return nil }
 
@@ -42,10 +40,10 @@ func connect(t testing.TB, opts ...nats.Option) jetstream.JetStream {
 }
 
 // connectByProxy returns a connection that comes back as soon as the proxy allows.
-func connectByProxy(t testing.TB) (*testproxy.Proxy, jetstream.JetStream) {
-	t.Helper()
-	proxy, url := testproxy.ForURL(t, serverURL())
-	return proxy, connectTo(t, url, nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
+func (q *queue) connectByProxy() (*testproxy.Proxy, jetstream.JetStream) {
+	q.Helper()
+	proxy, url := testproxy.ForURL(q, q.url())
+	return proxy, connectTo(q, url, nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
 }
 
 func connectTo(t testing.TB, url string, opts ...nats.Option) jetstream.JetStream {
@@ -90,6 +88,7 @@ func newQueueOn(t testing.TB, js jetstream.JetStream, name string, change ...fun
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = q.js.DeleteStream(context.Background(), q.name) })
+	q.awaitStream(q.name)
 	q.config = jetstream.ConsumerConfig{Durable: consumerName, AckPolicy: jetstream.AckExplicitPolicy}
 	for _, c := range change {
 		c(&q.config)
@@ -98,23 +97,7 @@ func newQueueOn(t testing.TB, js jetstream.JetStream, name string, change ...fun
 	return q
 }
 
-// limit replaces a stream by one that refuses more than maxMsgs messages. In a cluster that has three
-// replicas, with which NATS 2.10 remembers the ids of refused messages for the duplicate window.
-func (q *queue) limit(stream jetstream.Stream, maxMsgs int64, window time.Duration) (lift func()) {
-	q.Helper()
-	config := stream.CachedInfo().Config
-	config.MaxMsgs, config.Discard, config.Duplicates = maxMsgs, jetstream.DiscardNew, window
-	if q.js.Conn().ConnectedClusterName() != "" {
-		config.Replicas = 3
-	}
-	require.NoError(q, q.js.DeleteStream(q.Context(), config.Name))
-	q.eventually(func() bool { // a new cluster may not know all its servers yet
-		var err error
-		stream, err = q.js.CreateStream(q.Context(), config)
-		return err == nil
-	})
-	return func() { q.updateStream(stream, func(c *jetstream.StreamConfig) { c.MaxMsgs = -1 }) }
-}
+func (q *queue) url() string { return q.js.Conn().ConnectedUrl() }
 
 func withAckWait(d time.Duration) func(*jetstream.ConsumerConfig) {
 	return func(c *jetstream.ConsumerConfig) { c.AckWait = d }
@@ -128,6 +111,7 @@ func (q *queue) configure(config jetstream.ConsumerConfig) {
 	q.Helper()
 	_, err := q.stream.CreateOrUpdateConsumer(q.Context(), config)
 	require.NoError(q, err)
+	q.awaitConsumer(cmp.Or(config.Durable, config.Name))
 }
 
 // publish sends a message; an empty id is none.
@@ -158,7 +142,7 @@ func (q *queue) publishMsg(header nats.Header, data []byte) {
 // source is what Run makes, on a connection of its own.
 func (q *queue) source(opts ...Option) *source {
 	q.Helper()
-	return q.sourceOn(connect(q), opts...)
+	return q.sourceOn(connectTo(q, q.url()), opts...)
 }
 
 func (q *queue) sourceOn(js jetstream.JetStream, opts ...Option) *source {
@@ -180,7 +164,7 @@ func (q *queue) next(s *source) *Delivery {
 // run runs r until the test ends, or until stop, which returns what Run returns.
 func (q *queue) run(r *Receiver, opts ...Option) (stop func() error) {
 	q.Helper()
-	return q.runOn(connect(q), r, 4, opts...)
+	return q.runOn(connectTo(q, q.url()), r, 4, opts...)
 }
 
 func (q *queue) runOn(js jetstream.JetStream, r *Receiver, workers int, opts ...Option) (stop func() error) {

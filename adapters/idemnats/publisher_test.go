@@ -16,12 +16,12 @@ import (
 
 func TestPublisher(t *testing.T) {
 	t.Parallel()
-	idemtest.TestPublisher(t, func(t *testing.T) idemtest.PublisherSetup { return newQueue(t).publisherSetup() })
+	idemtest.TestPublisher(t, func(t *testing.T) idemtest.PublisherSetup { return newClusterQueue(t).publisherSetup() })
 }
 
 func (q *queue) publisherSetup() idemtest.PublisherSetup {
 	s := q.source()
-	proxy, js := connectByProxy(q)
+	proxy, js := q.connectByProxy()
 	return idemtest.PublisherSetup{
 		Publisher: NewPublisher(js),
 		Topic:     q.name,
@@ -43,7 +43,7 @@ func (q *queue) publisherSetup() idemtest.PublisherSetup {
 
 func TestFullDestination(t *testing.T) {
 	t.Parallel()
-	q := newQueue(t)
+	q := newClusterQueue(t)
 	lift := q.limit(q.stream, 10, 2*time.Second)
 	q.configure(q.config)
 	idemtest.TestFullDestination(t, q.publisherSetup(), lift)

@@ -55,7 +55,7 @@ func TestRedriveThroughASubjectTransform(t *testing.T) {
 		"a split token":     {source: "Q.*.*", destination: "x.{{split(1,-)}}.$2", refused: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			q := newQueue(t)
+			q := newClusterQueue(t)
 			q.needTransforms()
 			named := strings.NewReplacer("Q", q.name).Replace
 			q.updateStream(q.stream, func(c *jetstream.StreamConfig) {
@@ -73,7 +73,7 @@ func TestRedriveThroughASource(t *testing.T) {
 	t.Parallel()
 	for name, transformed := range map[string]bool{"unchanged": false, "transformed": true} {
 		t.Run(name, func(t *testing.T) {
-			upstream, q := newQueue(t), newQueue(t)
+			upstream, q := newClusterQueue(t), newClusterQueue(t)
 			source := &jetstream.StreamSource{Name: upstream.name}
 			upstream.publishAndForget("a") // but q will remember the id
 			if transformed {

@@ -103,7 +103,7 @@ func TestAWrapperChangesAndSettlesMessages(t *testing.T) {
 func TestASilentServerIsReportedThroughAWrapper(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t)
-	proxy, js := connectByProxy(t)
+	proxy, js := q.connectByProxy()
 	var logs adaptertest.Log
 	r := &Receiver{Handle: record(nil, nil), Logger: logs.Logger()}
 	q.runOn(wrap(js), r, 1)

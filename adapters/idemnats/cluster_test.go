@@ -1,0 +1,55 @@
+package idemnats
+
+import (
+	"cmp"
+	"crypto/rand"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/stretchr/testify/require"
+)
+
+// newClusterQueue is newQueue on the NATS 2.10 cluster of scripts/servers, if there is one.
+func newClusterQueue(t testing.TB) *queue {
+	t.Helper()
+	return newQueueOn(t, connectTo(t, cmp.Or(os.Getenv("IDEM_NATS_CLUSTER_URL"), serverURL())), "idemnats-"+rand.Text())
+}
+
+// awaitStream and awaitConsumer wait for a cluster's leader, which may learn of a new stream or
+// consumer after the server that has confirmed it.
+func (q *queue) awaitStream(subject string) {
+	q.eventually(func() bool {
+		_, err := q.js.StreamNameBySubject(q.Context(), subject)
+		return err == nil
+	})
+}
+
+func (q *queue) awaitConsumer(want string) {
+	q.eventually(func() (known bool) {
+		for name := range q.stream.ConsumerNames(q.Context()).Name() {
+			known = known || name == want
+		}
+		return known
+	})
+}
+
+// limit replaces a stream by one that refuses more than maxMsgs messages. In a cluster that has three
+// replicas, with which NATS 2.10 remembers the ids of refused messages for the duplicate window.
+func (q *queue) limit(stream jetstream.Stream, maxMsgs int64, window time.Duration) (lift func()) {
+	q.Helper()
+	config := stream.CachedInfo().Config
+	config.MaxMsgs, config.Discard, config.Duplicates = maxMsgs, jetstream.DiscardNew, window
+	if q.js.Conn().ConnectedClusterName() != "" {
+		config.Replicas = 3
+	}
+	require.NoError(q, q.js.DeleteStream(q.Context(), config.Name))
+	q.eventually(func() bool { // a new cluster may not know all its servers yet
+		var err error
+		stream, err = q.js.CreateStream(q.Context(), config)
+		return err == nil
+	})
+	q.awaitStream(config.Subjects[0])
+	return func() { q.updateStream(stream, func(c *jetstream.StreamConfig) { c.MaxMsgs = -1 }) }
+}
