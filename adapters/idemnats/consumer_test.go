@@ -196,6 +196,27 @@ func TestACleanRestartKeepsTheOrderOfAGroup(t *testing.T) {
 	require.Equal(t, ids, ran.Items())
 }
 
+func TestAStopKeepsTheOrderOfRedeliveriesThatItHasNotFetched(t *testing.T) {
+	t.Parallel()
+	q, ids := newQueue(t), adaptertest.IDs(10)
+	q.publishAll(ids)
+	var ran adaptertest.List
+	group := func(*Delivery) string { return "customer" }
+	for _, fetched := range []int{10, 3} {
+		ctx, stop := context.WithCancel(t.Context())
+		r := &Receiver{Group: group, MaxUnsettled: fetched, Handle: func(_ context.Context, d *Delivery) error {
+			assert.Eventually(t, func() bool { return d.source.held.Load() >= int64(fetched) }, patience, time.Millisecond)
+			ran.Add(idOf(d))
+			stop()
+			return nil
+		}}
+		require.NoError(t, Run(ctx, q.js, q.name, consumerName, r, fetched))
+	}
+	q.run(&Receiver{Group: group, Handle: record(&ran, nil)})
+	q.settled()
+	require.Equal(t, ids, ran.Items())
+}
+
 func TestTheOutcomePostponeIsWarnedOf(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t)

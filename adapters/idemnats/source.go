@@ -51,7 +51,10 @@ type source struct {
 	pacer    adapter.Pacer
 	puller   puller
 	idle     chan struct{} // has a value while no fetch is under way
-	pinID    string        // the latest that a message has had; only a fetch writes it
+
+	// Whoever has taken the value of idle may use these.
+	pinID        string // the latest that a message has had
+	redelivering bool   // the latest fetch has ended with a redelivery, so the server may have more
 
 	held     atomic.Int64  // deliveries that are fetched, and that the Receiver hasn't finished
 	checkDue chan struct{} // has a value when the watcher of an idle consumer has a reason to check it
@@ -161,6 +164,7 @@ func (s *source) pull(req pullRequest) error {
 		return err
 	}
 	sent := time.Now()
+	s.redelivering = false
 	return s.puller.pull(s.stopCtx, req, func(msg jetstream.Msg) {
 		d := newDelivery(s, msg)
 		d.deadline.Start(s.extender, sent)
@@ -170,6 +174,7 @@ func (s *source) pull(req pullRequest) error {
 		if req.Group != "" {
 			s.pinID = cmp.Or(d.Header(pinHeader), s.pinID)
 		}
+		s.redelivering = d.meta.NumDelivered > 1
 		s.held.Add(1)
 		s.requestCheck()
 		s.fetched.Push(d)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -82,9 +83,29 @@ func (s *source) unpin(ctx context.Context) error {
 	return requestUnpin(ctx, s.js, info, info.PriorityGroups[i].Group)
 }
 
+// parkRedeliveries fetches the messages that still wait for their redelivery after an earlier stop.
+// They would overtake the older ones that are nacked now. Under MaxDeliver that is the lesser harm.
+func (s *source) parkRedeliveries() {
+	const batch, wait = 100, 100 * time.Millisecond
+	if s.parked.Len() == 0 || s.config.Load().MaxDeliver > 0 {
+		return
+	}
+	<-s.idle
+	defer func() { s.idle <- struct{}{} }()
+	req := s.request(idem.Capacity{Workers: batch, Unsettled: batch})
+	req.Expires = min(req.Expires, wait)
+	for start := time.Now(); s.redelivering && time.Since(start) < responseTime; {
+		if s.pull(req) != nil {
+			break // the naks report a broken connection
+		}
+	}
+	s.parked.Push(s.fetched.Drain()...)
+}
+
 // nakParked requeues in the stream's order. The server redelivers in the order of the naks, ahead
 // of new messages.
 func (s *source) nakParked(ctx context.Context) error {
+	s.parkRedeliveries()
 	s.closed.Store(true)
 	parked := slices.DeleteFunc(s.parked.Drain(), (*Delivery).Lost)
 	slices.SortFunc(parked, func(a, b *Delivery) int { return cmp.Compare(a.meta.Sequence.Stream, b.meta.Sequence.Stream) })
