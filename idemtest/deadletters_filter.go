@@ -20,7 +20,10 @@ func (c *deadLetterCheck[D]) listing() {
 		c.listWithFilters(bodies)
 	}
 	for range pastDeliveryLimit {
-		for range c.setup.Queue.List(c.Context(), idemdlq.Filter{}) {
+		for _, err := range c.setup.Queue.List(c.Context(), idemdlq.Filter{}) {
+			if err != nil && !c.setup.RefusesList {
+				c.Fatalf("a repeated List returned %v", err)
+			}
 			break
 		}
 		c.awaitCount(len(bodies))
