@@ -27,6 +27,7 @@ import (
 const (
 	soakPerFailover = time.Minute // of IDEM_SOAK
 	ordersPerSecond = 300
+	maxUnhandled    = 100
 	outage          = 2 * time.Second
 	// A sequence is logged 32 numbers ahead, so a replica must miss more than that to reuse one.
 	missedCommits = 100
@@ -43,10 +44,11 @@ func TestSoakFailover(t *testing.T) {
 	s.startService()
 	s.startService()
 
-	stopOrders := s.startOrders()
+	orders := 0
 	for round := range failovers {
 		s.addReplica()
-		s.awaitCommits(ordersPerSecond)
+		stopOrders := s.startOrders(orders)
+		s.awaitCommits(missedCommits)
 		if round%2 == 0 {
 			s.failOverDuringPublish()
 		} else {
@@ -55,18 +57,18 @@ func TestSoakFailover(t *testing.T) {
 			s.promoteReplica()
 		}
 		s.awaitCommits(missedCommits)
+		orders = stopOrders()
 	}
-	orders := stopOrders()
 
 	// Each order comes again. Those that a failover has lost run now, and the others must not.
 	await(t, "the orders are handled", func() bool { return int(s.settled.Load()) >= orders })
 	for order := range orders {
+		await(t, "the duplicates move", func() bool { return int(s.settled.Load()) >= orders+order-maxUnhandled })
 		s.orders.send(order, "")
 	}
+	await(t, "the duplicates are handled", func() bool { return int(s.settled.Load()) >= 2*orders })
 	survivor := s.primary.Load()
-	await(t, "all is handled and published", func() bool {
-		return int(s.settled.Load()) >= 2*orders && survivor.number("SELECT count(*) FROM idem_outbox") == 0
-	})
+	await(t, "the outbox is empty", func() bool { return survivor.number("SELECT count(*) FROM idem_outbox") == 0 })
 	events := s.readEvents()
 	assert.Zero(t, survivor.number("SELECT count(*) FROM (SELECT event_id FROM bills EXCEPT SELECT unnest($1::text[])) e", events), "never published")
 	assert.Zero(t, survivor.number("SELECT count(*) - count(DISTINCT order_id) FROM bills"), "applied twice")
@@ -146,14 +148,13 @@ func (s *shop) failOverDuringPublish() {
 	await(s.t, "the seqs are reused", func() bool { return s.replica.number(lastSeq) > reached+2*workers })
 }
 
-// startOrders sends orders, but no faster than they are handled. stop returns their number.
-func (s *shop) startOrders() (stop func() int) {
+// startOrders sends more orders, but no faster than they are handled. stop returns the new total.
+func (s *shop) startOrders(sent int) (stop func() int) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	total := make(chan int)
 	go func() {
-		sent := 0
 		for tick := time.Tick(time.Second / ordersPerSecond); ctx.Err() == nil; <-tick {
-			if sent < int(s.settled.Load())+ordersPerSecond {
+			if sent < int(s.settled.Load())+maxUnhandled {
 				s.orders.send(sent, "")
 				sent++
 			}
