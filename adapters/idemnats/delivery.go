@@ -20,7 +20,7 @@ import (
 type Delivery struct {
 	source  *source
 	msg     jetstream.Msg
-	meta    jetstream.MsgMetadata
+	meta    *jetstream.MsgMetadata
 	metaErr error
 
 	firstPosition string // of a redriven message without Nats-Msg-Id
@@ -52,7 +52,7 @@ func NewDelivery(stream, consumer string, msg *nats.Msg, opts ...Option) *Delive
 	d := newDelivery(s, &directMsg{msg: &nats.Msg{Subject: msg.Subject, Header: maps.Clone(msg.Header), Data: msg.Data}})
 	sequence := testSequence.Add(1)
 	d.metaErr = nil
-	d.meta = jetstream.MsgMetadata{
+	d.meta = &jetstream.MsgMetadata{
 		Stream: stream, Consumer: consumer, NumDelivered: 1, Timestamp: time.Now(),
 		Sequence: jetstream.SequencePair{Stream: sequence, Consumer: sequence},
 	}
@@ -64,10 +64,8 @@ var testSequence atomic.Uint64
 
 func newDelivery(s *source, msg jetstream.Msg) *Delivery {
 	d := &Delivery{source: s, msg: msg, firstPosition: restoreID(msg)}
-	if meta, err := msg.Metadata(); err != nil {
-		d.metaErr = err
-	} else {
-		d.meta = *meta
+	if d.meta, d.metaErr = msg.Metadata(); d.metaErr != nil {
+		d.meta = new(jetstream.MsgMetadata)
 	}
 	return d
 }

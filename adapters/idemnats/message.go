@@ -25,7 +25,7 @@ func (m message) Metadata() (*jetstream.MsgMetadata, error) {
 	if m.d.metaErr != nil {
 		return nil, m.d.metaErr
 	}
-	meta := m.d.meta
+	meta := *m.d.meta
 	return &meta, nil
 }
 

@@ -20,7 +20,8 @@ const (
 // directMsg is a message of a directPuller as a [jetstream.Msg].
 type directMsg struct {
 	msg  *nats.Msg
-	conn *nats.Conn // nil for NewDelivery
+	conn *nats.Conn            // nil for NewDelivery
+	meta jetstream.MsgMetadata // saves Metadata an allocation; only newDelivery calls that
 }
 
 func (m *directMsg) Data() []byte         { return m.msg.Data }
@@ -33,10 +34,11 @@ func (m *directMsg) Metadata() (*jetstream.MsgMetadata, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &jetstream.MsgMetadata{
+	m.meta = jetstream.MsgMetadata{
 		Sequence: jetstream.SequencePair(meta.Sequence), NumDelivered: meta.NumDelivered, NumPending: meta.NumPending,
 		Timestamp: meta.Timestamp, Stream: meta.Stream, Consumer: meta.Consumer, Domain: meta.Domain,
-	}, nil
+	}
+	return &m.meta, nil
 }
 
 func (m *directMsg) Ack() error                          { return m.send(wordAck) }

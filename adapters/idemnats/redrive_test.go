@@ -121,7 +121,8 @@ func TestDerivedMessagesDoNotInheritTheIDOfARedrivenOne(t *testing.T) {
 		derived.publishMsg(redriven.Header, nil)
 		derived.publishMsg(redriven.Header, nil)
 		s := derived.source()
-		require.NotEqual(t, idOf(derived.next(s)), idOf(derived.next(s)))
+		first, second := derived.next(s), derived.next(s)
+		require.NotEqual(t, idOf(first), idOf(second))
 	}
 }
 

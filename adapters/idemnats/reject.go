@@ -98,7 +98,7 @@ func (l *DeadLetters) encode(d *Delivery, reason string, limit int) *nats.Msg {
 		adapter.Header{Name: adapter.DeliveriesHeader, Value: strconv.FormatUint(d.meta.NumDelivered, 10)},
 		adapter.Header{Name: adapter.ErrorHeader, Value: reason},
 		// With an id of its own, a rejection that is repeated leaves one dead letter.
-		adapter.Header{Name: jetstream.MsgIDHeader, Value: d.source.name + "@" + position(&d.meta)},
+		adapter.Header{Name: jetstream.MsgIDHeader, Value: d.source.name + "@" + position(d.meta)},
 	)
 	used := max(payloadSize(msg)-len(msg.Data), headerBlockOverhead)
 	room := min(limit-len(msg.Data), maxHeaderBlock) - used
