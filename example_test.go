@@ -145,7 +145,7 @@ func ExampleReceiver() {
 		Group:       func(d *Delivery) string { return d.Msg().Account },
 		Handle: func(ctx context.Context, d *Delivery) error {
 			switch err := charge(ctx, d.Msg()); {
-			case errors.Is(err, errProviderDown), errors.Is(err, context.DeadlineExceeded):
+			case errors.Is(err, errProviderDown):
 				return idem.Transient(err) // uses up no attempt
 			case errors.Is(err, errDeclined):
 				return idem.WithOutcome(err, idem.Reject) // another attempt can't help

@@ -35,7 +35,7 @@ func Example() {
 		Timeout:     10 * time.Second,
 		Handle: func(ctx context.Context, d *idemamqp.Delivery) error {
 			err := charge(ctx, string(d.Msg().Body), d.Msg().MessageId)
-			if errors.Is(err, errProviderDown) || errors.Is(err, context.DeadlineExceeded) {
+			if errors.Is(err, errProviderDown) {
 				return idem.Transient(err) // an outage uses up no attempts
 			}
 			return err

@@ -110,7 +110,8 @@ var (
 
 // handle charges for one order. After an error it is called again. An order that has failed 5 times
 // goes to the dead letters, and one that can't be charged goes there at once. While the provider is
-// down or too slow, orders wait for as long as it takes.
+// down, orders wait for as long as it takes. A timeout counts as a failure, since the order itself
+// may cause it.
 func handle(ctx context.Context, order *amqp.Delivery, charge func(ctx context.Context, order, key string) error) error {
 	if order.MessageId == "" { // its duplicates could not be found
 		return idem.WithOutcome(errNoID, idem.Reject)
@@ -119,7 +120,7 @@ func handle(ctx context.Context, order *amqp.Delivery, charge func(ctx context.C
 	switch {
 	case errors.Is(err, errDeclined):
 		return idem.WithOutcome(err, idem.Reject)
-	case errors.Is(err, errProviderDown), errors.Is(err, context.DeadlineExceeded):
+	case errors.Is(err, errProviderDown):
 		return idem.Transient(err)
 	}
 	return err

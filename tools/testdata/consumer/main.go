@@ -126,7 +126,7 @@ func replica(ctx context.Context, queue string, deliveries int, payments *provid
 		Timeout:     10 * time.Second,
 		Handle: func(_ context.Context, d *idemamqp.Delivery) error {
 			err := payments.charge(d.Msg().MessageId)
-			if errors.Is(err, errProviderDown) || errors.Is(err, context.DeadlineExceeded) {
+			if errors.Is(err, errProviderDown) {
 				return idem.Transient(err)
 			}
 			return err
