@@ -50,7 +50,8 @@ func TestAnEarlyEndOfListKeepsTheOrder(t *testing.T) {
 	q := newDeclaredQueue(t)
 	q.send("", q.dead, withIDs(ids(10)...)...)
 	q.list()
-	for range NewDeadLetters(dial, q.dead, "").List(t.Context(), idemdlq.Filter{}) {
+	for _, err := range NewDeadLetters(dial, q.dead, "").List(t.Context(), idemdlq.Filter{}) {
+		require.NoError(t, err)
 		break
 	}
 	assert.Equal(t, ids(10), letterIDs(q.list()))
