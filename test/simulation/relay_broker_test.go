@@ -92,4 +92,8 @@ func (c *relayCluster) arrive(batch []*entry) {
 		c.checkOrder(e)
 		e.arrived = true
 	}
+	if c.failoverDue && !c.reached(c.Storm) {
+		c.failoverDue = false
+		c.promoteStandby()
+	}
 }

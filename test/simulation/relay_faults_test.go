@@ -31,8 +31,11 @@ func (c *relayCluster) lockRow(_ *relayReplica, _ symptom, lasts time.Duration) 
 	}
 }
 
-// failOver promotes a database replica that lacks the latest rows, and gives their numbers to others.
-func (c *relayCluster) failOver(*relayReplica, symptom, time.Duration) {
+// failOver strikes at the worst moment: when a batch has arrived, and is yet to be deleted.
+func (c *relayCluster) failOver(*relayReplica, symptom, time.Duration) { c.failoverDue = true }
+
+// promoteStandby goes on with a database that lacks the latest rows, and gives their numbers to others.
+func (c *relayCluster) promoteStandby() {
 	t := &c.table
 	t.lastSeq = max(0, t.lastSeq-3)
 	for len(t.rows) > 0 && t.rows[len(t.rows)-1].Seq > t.lastSeq {
@@ -40,4 +43,5 @@ func (c *relayCluster) failOver(*relayReplica, symptom, time.Duration) {
 		c.note("FAULT: a failover loses %v", r)
 		r.entry.vanished, t.rows = true, without(t.rows, r)
 	}
+	c.enqueue(c.diceFor("failover"))
 }

@@ -12,11 +12,12 @@ import (
 type relayCluster struct {
 	*world
 	relaySettings
-	table     outboxTable
-	replicas  []*relayReplica
-	processes []*relayProcess // that are alive
-	entries   []*entry        // in the order of Enqueue
-	fixed     bool            // the broker takes every message
+	table       outboxTable
+	replicas    []*relayReplica
+	processes   []*relayProcess // that are alive
+	entries     []*entry        // in the order of Enqueue
+	failoverDue bool
+	fixed       bool // the broker takes every message
 }
 
 type relaySettings struct {
