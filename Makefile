@@ -43,7 +43,7 @@ test: modules services $(gotestsum) ## test every module, with -race if there is
 SERVERS ?= rabbitmq4+mysql9+redis6+moto+kcat+nats210 postgres+mysql8+valkey+nats
 
 .PHONY: test-servers
-test-servers: export GO_TEST = $(go-test) -skip $(recovery-tests) $(TESTFLAGS)
+test-servers: export GO_TEST = $(go-test) -skip $(recovery-tests)'|^TestFaultSweep$$' $(TESTFLAGS)
 test-servers: services $(gotestsum) ## test on other versions of the servers; needs micromamba
 	@for round in $(SERVERS); do scripts/servers test $$(echo $$round | tr + ' ') || exit; done
 

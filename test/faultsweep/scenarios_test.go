@@ -33,9 +33,9 @@ var (
 )
 
 var scenarios = []scenario{
-	{"inbox", true, allFaults, inbox{}.run},
-	{"inbox with a timeout", true, silences, inbox{timeout: callTimeout * 3 / 4}.run},
-	{"inbox with its own error", true, lostResponses, inbox{hidesError: true}.run},
+	{"inbox", true, allFaults, inbox{}.scenario()},
+	{"inbox with a timeout", true, silences, inbox{timeout: callTimeout * 3 / 4}.scenario()},
+	{"inbox with its own error", true, lostResponses, inbox{hidesError: true}.scenario()},
 	{"once", true, allFaults, (*trial).onceInTx},
 	{"once under ClaimFirst", false, allFaults, (*trial).onceUnderClaimFirst},
 	{"endpoint", true, allFaults, (*trial).endpoint},
@@ -49,7 +49,11 @@ type inbox struct {
 	hidesError bool          // the handler replaces the driver's error
 }
 
-func (in inbox) run(c *trial, ctx context.Context) error {
+func (in inbox) scenario() func(*trial, context.Context) error {
+	return func(c *trial, ctx context.Context) error { return c.inbox(ctx, in) }
+}
+
+func (c *trial) inbox(ctx context.Context, in inbox) error {
 	handle := idemstore.Inbox(c.inTx, "billing", func(ctx context.Context, _ *delivery) error {
 		err := c.pay(ctx)
 		if err == nil {

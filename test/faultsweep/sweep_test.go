@@ -1,7 +1,7 @@
 // Package faultsweep counts the round trips of a scenario, and repeats it with each kind of
 // network fault at each of them in turn, on every store. One case runs alone like this:
 //
-//	go test ./test/faultsweep -run 'TestSweep/mysql/inbox$/silent_response_at_7$'
+//	go test ./test/faultsweep -run 'TestFaultSweep/mysql/inbox$/silent_response_at_7$'
 package faultsweep
 
 import (
@@ -38,9 +38,9 @@ var (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// TestSweep starts subtests from goroutines, since t.Parallel allows one for each core, and these
+// TestFaultSweep starts subtests from goroutines, since t.Parallel allows one for each core, and these
 // mostly wait.
-func TestSweep(t *testing.T) {
+func TestFaultSweep(t *testing.T) {
 	var stores sync.WaitGroup
 	for name, newBackend := range backends {
 		stores.Go(func() { t.Run(name, func(t *testing.T) { newBackend(t).sweepAll(t) }) })
