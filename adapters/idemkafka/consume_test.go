@@ -195,6 +195,7 @@ func TestAPartitionThatHasStoppedIsLogged(t *testing.T) {
 		m.next()
 	}
 	c.eventually(func() bool { m.mu.Lock(); defer m.mu.Unlock(); return first.part.isBlocked(m.share()) }, "the partition is to stop")
+	require.False(t, first.Lost()) // as before a run
 	m.reportStalls(time.Now())
 	assert.Empty(t, log.errors(), "it has only begun")
 	m.reportStalls(time.Now().Add(time.Hour))

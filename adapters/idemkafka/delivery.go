@@ -15,14 +15,15 @@ import (
 
 // Delivery is one arrival of a record.
 //
-// A type that wraps it should embed *Delivery. If the optional methods are hidden, a rebalance can't
-// tell which unsettled records are running, and waits for all of them up to [WithRebalanceWait].
+// A type that wraps it should embed *Delivery. If the optional methods are hidden, a rebalance can
+// neither cancel a handler nor cut a backoff short.
 type Delivery struct {
 	source *Source
 	part   *partition
 	entry
 
 	waitCtx, runCtx latch.Latch
+	fallback        fallback
 
 	// The source's mu protects these:
 	taken       bool // it was handed out
@@ -117,7 +118,7 @@ func (d *Delivery) Header(name string) string {
 
 // Group returns the partition, whose records are handled one at a time unless the receiver has
 // another Group.
-func (d *Delivery) Group() string { return d.part.name }
+func (d *Delivery) Group() string { return d.inferGroup(d.part.name) }
 
 // ByKey is for Receiver.Group: the keys of a partition are handled concurrently, the records of
 // each key one at a time, in order. A record without a key has no group.
@@ -125,7 +126,7 @@ func ByKey(d *Delivery) string {
 	if len(d.record.Key) == 0 {
 		return ""
 	}
-	return d.part.name + "/" + string(d.record.Key)
+	return d.inferGroup(d.part.name + "/" + string(d.record.Key))
 }
 
 // Settled returns what has become of the delivery.
@@ -139,7 +140,9 @@ func (d *Delivery) Settled() idem.Outcome {
 func (d *Delivery) Lost() bool {
 	d.source.mu.Lock()
 	defer d.source.mu.Unlock()
-	return d.isLost()
+	lost := d.isLost()
+	d.inferRun(lost)
+	return lost
 }
 
 func (d *Delivery) isLost() bool {

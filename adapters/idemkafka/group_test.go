@@ -371,9 +371,8 @@ func TestWrongUseIsRefused(t *testing.T) {
 	_, err = s.Next(t.Context())
 	require.Error(t, err)
 	client(append(s.Opts(), kgo.ConsumeTopics(topic), kgo.ConsumerGroup("another"))...)
-	d, err := s.Next(t.Context())
+	_, err = s.Next(t.Context())
 	require.NoError(t, err, "the client has been made since")
-	require.NoError(t, d.Ack(t.Context()))
 }
 
 func second(_ *Source, err error) error { return err }

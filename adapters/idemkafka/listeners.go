@@ -10,8 +10,7 @@ import (
 type runState uint8
 
 const (
-	// runUnknown lasts until the first run, or forever if a wrapper hides the optional methods. So a
-	// rebalance has to assume that the handler runs.
+	// runUnknown lasts until a listener is called. Until then a rebalance goes by the [fallback].
 	runUnknown runState = iota
 	runBegun
 	runEnded // no run begins without BeginRun
@@ -51,13 +50,28 @@ func (d *Delivery) ReceiverDone() { d.EndRun() }
 
 // WaitContext is for the receiver. The context ends when the delivery is lost, so that a record
 // that waits doesn't delay a rebalance.
-func (d *Delivery) WaitContext() context.Context { return &d.waitCtx }
+func (d *Delivery) WaitContext() context.Context {
+	d.fallback.expectsDone.Store(true)
+	return &d.waitCtx
+}
 
 // RunContext is for the receiver, which ends the handler's context with it: when the record is
 // unsettled and its partition goes to another member. See [WithRebalanceWait].
 func (d *Delivery) RunContext() context.Context { return &d.runCtx }
 
+// hasHadTurn reports whether the delivery has got past waiting for its group. Locked.
+func (d *Delivery) hasHadTurn() bool { return d.run != runUnknown || d.fallback.begun }
+
 // mayBeRunning reports whether a rebalance has to wait for the delivery. Locked.
 func (d *Delivery) mayBeRunning() bool {
-	return d.taken && d.run != runEnded && d.outcome == idem.Unsettled
+	return d.hasHadTurn() && d.run != runEnded && d.outcome == idem.Unsettled
+}
+
+// follows reports whether d must not run before an earlier delivery: it is in the same group, or was
+// handed out a moment ago and its group isn't known yet. Locked.
+func (d *Delivery) follows(earlier *Delivery) bool {
+	if earlier.group == "" {
+		return d.fallback.follows(&earlier.fallback)
+	}
+	return d.group == earlier.group || d.group == "" && !d.hasHadTurn()
 }

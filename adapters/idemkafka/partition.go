@@ -202,15 +202,12 @@ func (p *partition) isFinishing() bool {
 }
 
 // takeBack has the record of d handed out again. The later ones of its group come again too, as
-// they must not run before it; none of them is running, since d was. Nor is one that was handed
-// out a moment ago, and whose group isn't known yet.
+// they must not run before it; none of them is running, since d was.
 func (p *partition) takeBack(d *Delivery) {
 	first := p.index(d)
 	p.requeue(first)
-	for i := first + 1; d.group != "" && i < len(p.out); i++ {
-		later := p.out[i]
-		follows := later.group == d.group || later.group == "" && later.run == runUnknown
-		if later.taken && follows {
+	for i := first + 1; i < len(p.out); i++ {
+		if later := p.out[i]; later.taken && later.follows(d) {
 			later.waitCtx.End()
 			p.requeue(i)
 		}

@@ -53,8 +53,7 @@ func (s *Source) onRevoked(ctx context.Context, client *kgo.Client, partitions m
 		s.each(partitions, (*partition).cancelRuns)
 		returned := s.awaitHandlers(ctx, cancelWait)
 		s.log(slog.LevelWarn, "idemkafka: handlers were canceled because their partition goes to another member; see WithRebalanceWait",
-			"partitions", partitions, "waited", wait, "returned", returned,
-			"hint", "an unsettled delivery also counts as running if no Receiver has it, or if a wrapper hides its optional methods")
+			"partitions", partitions, "waited", wait, "returned", returned)
 	}
 	if err := s.lastCommit(); err != nil {
 		s.log(slog.LevelWarn, "idemkafka: the commit before a rebalance has failed", "error", err)

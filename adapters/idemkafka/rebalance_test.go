@@ -72,6 +72,17 @@ func TestALostSessionCancelsOnlyUnsettledRuns(t *testing.T) {
 func TestAHandlerThatAsksForLostIsStillWaitedFor(t *testing.T) {
 	d := delivered(t, &kgo.Record{Offset: 17})
 	require.NoError(t, d.WaitContext().Err())
+	require.False(t, d.Lost())
+	d.part.close()
+	require.True(t, d.Lost())
+	assert.True(t, d.part.isFinishing())
+	d.ReceiverDone()
+	assert.False(t, d.part.isFinishing())
+}
+
+func TestARebalanceWaitsFromBeginRunToEndRun(t *testing.T) {
+	d := delivered(t, &kgo.Record{Offset: 17})
+	require.NoError(t, d.WaitContext().Err())
 	require.True(t, d.BeginRun())
 	d.part.close()
 	require.True(t, d.Lost())
@@ -81,12 +92,16 @@ func TestAHandlerThatAsksForLostIsStillWaitedFor(t *testing.T) {
 	assert.False(t, d.part.isFinishing())
 }
 
-func TestGettersChangeNothing(t *testing.T) {
+func TestGettersDoNotOverrideTheListeners(t *testing.T) {
 	d := delivered(t, &kgo.Record{Key: []byte("a")})
+	d.part.add(d.source, &kgo.Record{Key: []byte("a"), Offset: 1})
+	later := d.part.take(upTo(2))
+	require.True(t, d.BeginRun())
 	d.EndRun()
 	_, _, _, _ = d.Lost(), d.WaitContext(), d.Group(), ByKey(d)
-	assert.Equal(t, runEnded, d.run)
-	assert.Empty(t, d.group)
+	assert.False(t, d.mayBeRunning())
+	require.NoError(t, d.Requeue(t.Context(), errHandler))
+	assert.False(t, later.Lost(), "the receiver has put them in no group")
 }
 
 // withoutListeners forwards the optional methods for a rebalance, except BeginRun and EndRun.
@@ -99,14 +114,11 @@ type withoutListeners struct {
 
 func TestARebalanceWaitsForTheHandlerOfAWrappedDelivery(t *testing.T) {
 	t.Parallel()
-	type wrapper struct {
-		wrap func(*Delivery) idem.Delivery
-		wait time.Duration // beyond patience, unless the rebalance has to use it up
-	}
+	type wrapper func(*Delivery) idem.Delivery
 	together(t, map[string]wrapper{
-		"no optional method": {func(d *Delivery) idem.Delivery { return struct{ idem.Delivery }{d} }, 2 * time.Second},
-		"no listeners":       {func(d *Delivery) idem.Delivery { return withoutListeners{d, d, d, d} }, 2 * patience},
-	}, func(t *testing.T, tt wrapper) {
+		"no optional method": func(d *Delivery) idem.Delivery { return struct{ idem.Delivery }{d} },
+		"no listeners":       func(d *Delivery) idem.Delivery { return withoutListeners{d, d, d, d} },
+	}, func(t *testing.T, wrap wrapper) {
 		c, all := newCluster(t, 2), runs{}
 		c.produce(0, "", "a1", "a2")
 		c.produce(1, "", "b1", "b2")
@@ -117,13 +129,13 @@ func TestARebalanceWaitsForTheHandlerOfAWrappedDelivery(t *testing.T) {
 			Group:  func(d idem.Delivery) string { return id(d)[:1] },
 			Handle: func(_ context.Context, d idem.Delivery) error { all.add(id(d)); <-released.Done(); return nil },
 		}
-		one.revokeWait = tt.wait
+		one.revokeWait = 2 * patience
 		done := make(chan error)
 		t.Cleanup(func() { require.NoError(t, <-done) })
 		go func() {
 			done <- r.Consume(t.Context(), 4, func(ctx context.Context) (idem.Delivery, error) {
 				d, err := one.Next(ctx)
-				return tt.wrap(d), err
+				return wrap(d), err
 			})
 		}()
 		c.eventually(func() bool { return r.Status().Running == 2 && r.Status().Waiting == 2 }, "both partitions are to run")

@@ -87,9 +87,6 @@ func newSource(id func(*Delivery) (string, error), opts []Option) (*Source, erro
 // receiver's MaxUnsettled, and at most 1 MiB. So records that keep failing can stop their own
 // partition, and no other.
 //
-// A caller other than Consume settles each delivery: a rebalance, and closing the client, wait for
-// that as for a running handler.
-//
 // What may pass, such as an outage or a missing topic, is logged and shows in the receiver's
 // Status. Next returns an error if the client was closed, the cluster refuses its credentials,
 // permissions or group settings, it has no offset to go on from, it consumes its own dead letters,

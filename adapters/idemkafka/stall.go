@@ -29,10 +29,9 @@ func (s *Source) reportStalls(now time.Time) {
 }
 
 // noteRuns dates the runs that have begun since its last call, so that they needn't read the clock.
-// The oldest record has its turn even without a run, as when its id can't be read.
 func (p *partition) noteRuns(now time.Time) {
-	for i, d := range p.out {
-		if (i == 0 || d.run != runUnknown) && d.seenRunning.IsZero() {
+	for _, d := range p.out {
+		if d.hasHadTurn() && d.seenRunning.IsZero() {
 			d.seenRunning = now
 		}
 	}
