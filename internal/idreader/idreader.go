@@ -2,11 +2,12 @@
 package idreader
 
 import (
-	"cmp"
+	"context"
 	"log/slog"
 	"sync/atomic"
 
 	"github.com/idem-go/idem/idemid"
+	"github.com/idem-go/idem/internal/logging"
 )
 
 // Reader reads the ids of one consumer's messages.
@@ -29,7 +30,7 @@ func (r *Reader) ID(m idemid.Message, fallback func() string, logger *slog.Logge
 		return id, nil
 	}
 	if r.warned.CompareAndSwap(false, true) {
-		cmp.Or(logger, slog.Default()).Warn("idem: WithIDFrom found no id in a message", "destination", destination,
+		logging.Log(context.Background(), logger, slog.LevelWarn, "idem: WithIDFrom found no id in a message", "destination", destination,
 			"hint", "such messages have the default id, and may run twice if sent twice; idemid.Required makes them fail")
 	}
 	return fallback(), nil
