@@ -19,7 +19,7 @@ import (
 // redrivePage is how many dead letters a list or a redrive has in memory.
 const redrivePage = 32
 
-// ErrNoDeadLetterStream is wrapped by the error of a method of [DeadLetters] whose stream
+// ErrNoDeadLetterStream is wrapped by the error of a list or a redrive whose stream of dead letters
 // doesn't exist. The first dead letter creates that stream.
 var ErrNoDeadLetterStream = errors.New("the dead-letter stream doesn't exist: its name is wrong, or nothing has been rejected yet")
 

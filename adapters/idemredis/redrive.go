@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"strings"
 
 	"github.com/redis/go-redis/v9"
@@ -12,19 +11,12 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/internal/adapter"
-	"github.com/idem-go/idem/internal/logging"
 )
 
 // Redrive moves all dead letters of the stream from to the stream to, and returns how many it has
-// moved. It is [DeadLetters.Redrive] without a filter, except that [ErrNoDeadLetterStream] is only
-// logged, so that a scheduled redrive succeeds before the first rejection.
+// moved. It is short for [DeadLetters.Redrive] without a filter.
 func Redrive(ctx context.Context, client redis.UniversalClient, from, to string) (moved int, err error) {
-	moved, err = NewDeadLetters(client, from, to).Redrive(ctx, idemdlq.Filter{}, nil)
-	if errors.Is(err, ErrNoDeadLetterStream) {
-		logging.Log(ctx, nil, slog.LevelWarn, "idemredis: nothing to redrive", "error", err)
-		return 0, nil
-	}
-	return moved, err
+	return NewDeadLetters(client, from, to).Redrive(ctx, idemdlq.Filter{}, nil)
 }
 
 // Redrive moves the dead letters that the filter selects, oldest first, and calls progress for each

@@ -2,7 +2,6 @@ package idemredis
 
 import (
 	"context"
-	"log"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -49,18 +48,9 @@ func TestRedrivesAtOnceMoveEachLetterOnce(t *testing.T) {
 	require.EqualValues(t, 200, total.Load())
 }
 
-func TestARedriveBeforeTheFirstDeadLetterOnlyWarns(t *testing.T) {
-	var logged adaptertest.Log
-	defer log.SetOutput(log.Writer())
-	log.SetOutput(&logged) // where the default logger writes
-	s := newScene(t)
-	s.redrive(0)
-	require.Len(t, logged.Lines("WARN", s.dead()), 1)
-}
-
 func TestAMistypedStreamIsAnError(t *testing.T) {
 	s := newScene(t)
-	_, err := NewDeadLetters(s.rdb, s.dead(), s.stream).Redrive(t.Context(), idemdlq.Filter{}, nil)
+	_, err := Redrive(t.Context(), s.rdb, s.dead(), s.stream)
 	require.ErrorIs(t, err, ErrNoDeadLetterStream)
 
 	s.reject("order", "a")
