@@ -70,6 +70,10 @@ func (c *cluster) drawJob(d dice, name string) *job {
 	if d.percent(25) {
 		j.lasting = oneOf(d, fails, fails, asksReject, asksRequeue, failsTransiently)
 	}
+	// Without an id the backoff starts anew with each delivery, and thousands would swamp the checks.
+	if !j.hasID() && j.lasting == asksRequeue && c.Storm > 30*time.Second {
+		j.lasting = failsTransiently
+	}
 	return j
 }
 

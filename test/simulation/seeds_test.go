@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -73,7 +74,10 @@ func (s simulation) command(seed uint64) string {
 
 func (s simulation) runSeed(t *testing.T, seed uint64) *world {
 	// A goroutine that spins, or waits for a mutex, stops the simulated clock.
-	watchdog := time.AfterFunc(5*time.Minute, func() { panic("a seed doesn't end: " + s.command(seed)) })
+	watchdog := time.AfterFunc(5*time.Minute, func() {
+		debug.SetTraceback("all")
+		panic("a seed doesn't end: " + s.command(seed))
+	})
 	defer watchdog.Stop()
 
 	w := &world{seed: seed}
