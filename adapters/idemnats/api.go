@@ -15,23 +15,27 @@ import (
 
 var errNotStored = errors.New("the stream has not stored the message, but remembers its id from an earlier attempt")
 
-// store publishes msg, and returns nil only if the stream has stored it or a message with its id.
+// store publishes msg, and succeeds only if the stream has stored it or a message with its id.
 //
 // A replicated stream of NATS 2.10 remembers the id of a message that it has refused or is still
 // replicating. It confirms the next attempt as a duplicate, with the sequence 0.
-func store(ctx context.Context, js jetstream.JetStream, msg *nats.Msg, opts ...jetstream.PublishOpt) (duplicate bool, err error) {
+func store(ctx context.Context, js jetstream.JetStream, msg *nats.Msg, opts ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
 	ack, err := js.PublishMsg(ctx, msg, opts...)
 	switch {
 	case hasCode(err, codeDuplicateInProcess):
-		return false, fmt.Errorf("%w: %w", errNotStored, err)
+		return nil, fmt.Errorf("%w: %w", errNotStored, err)
 	case err != nil:
-		return false, err
+		return nil, err
 	case ack == nil || ack.Sequence == 0:
-		return false, errNotStored
+		return nil, errNotStored
 	default:
-		return ack.Duplicate, nil
+		return ack, nil
 	}
 }
+
+// readFromLeader makes GetMsg ask the stream's leader. A direct get may come from a replica that lags,
+// and the client takes an empty message with a header Status for an error.
+func readFromLeader(stream jetstream.Stream) { stream.CachedInfo().Config.AllowDirect = false }
 
 // consumerSubject returns the subject for a request about a consumer. The names are the server's,
 // which differ from the caller's if a wrapper of js changes them.

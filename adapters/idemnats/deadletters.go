@@ -20,6 +20,8 @@ import (
 type DeadLetters struct {
 	js     jetstream.JetStream
 	prefix string
+
+	allowUnverified bool // a redrive goes on if it may not read the consumed stream
 }
 
 var _ idemdlq.Queue = (*DeadLetters)(nil)
@@ -102,9 +104,7 @@ func (l *DeadLetters) openCursor(ctx context.Context, filter idemdlq.Filter) (*c
 		return nil, fmt.Errorf("%w: stream %q has a subject transform to %q, so dead letters have lost their subjects",
 			idemdlq.ErrRefused, info.Config.Name, t.Destination)
 	}
-	// This makes the handle ask the leader. A direct get may come from a replica that lags, and the
-	// client takes an empty message with a header Status for an error.
-	info.Config.AllowDirect = false
+	readFromLeader(stream)
 	return &cursor{stream: stream, info: info, subjects: l.subjects(), filter: filter, sequence: max(1, info.State.FirstSeq)}, nil
 }
 

@@ -5,9 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/idem-go/idem/internal/backoff"
 )
 
 // The codes with which a stream refuses one message, for its size or its headers.
@@ -62,4 +66,22 @@ func explainTimeout(conn *nats.Conn, err error) error {
 		return fmt.Errorf("%w; the user may lack a permission: %w", err, last)
 	}
 	return err
+}
+
+// untilDenied returns a context that ends, with the server's error as its cause, when a request to a
+// subject with one of these endings is denied. It polls, since the error handler is the user's.
+func untilDenied(ctx context.Context, conn *nats.Conn, endings ...string) (context.Context, context.CancelFunc) {
+	const interval = 5 * time.Millisecond
+	ctx, cancel := context.WithCancelCause(ctx)
+	earlier := conn.LastError()
+	go func() {
+		for backoff.Sleep(ctx, interval) {
+			last := conn.LastError()
+			named := func(ending string) bool { return strings.Contains(last.Error(), ending+`"`) }
+			if errors.Is(last, nats.ErrPermissionViolation) && !errors.Is(last, earlier) && slices.ContainsFunc(endings, named) {
+				cancel(last)
+			}
+		}
+	}()
+	return ctx, func() { cancel(nil) }
 }

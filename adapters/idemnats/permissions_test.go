@@ -16,21 +16,23 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
 	"github.com/idem-go/idem/internal/servers"
 )
 
-// The permissions that the README lists, without the optional ones.
+// The permissions that the README lists.
 var (
 	toConsume = []string{"$JS.API.CONSUMER.INFO.ORDERS.billing", "$JS.API.CONSUMER.MSG.NEXT.ORDERS.billing", "$JS.ACK.>"}
 	toFind    = []string{"$JS.API.STREAM.NAMES", "$JS.API.STREAM.INFO.ORDERS_DEAD"}
 	toReject  = []string{"dead.ORDERS.>"}
 	toRedrive = []string{"$JS.API.STREAM.MSG.GET.ORDERS_DEAD", "$JS.API.STREAM.MSG.DELETE.ORDERS_DEAD", "ORDERS"}
+	toVerify  = []string{"$JS.API.STREAM.INFO.ORDERS", "$JS.API.STREAM.MSG.GET.ORDERS"}
 )
 
 // startServer starts a server whose users may publish to the given subjects.
-func startServer(t *testing.T, users map[string][]string) (login func(user string) jetstream.JetStream) {
+func startServer(t *testing.T, users map[string][]string, settings ...string) (login func(user string) jetstream.JetStream) {
 	program, err := exec.LookPath("nats-server")
 	if err != nil {
 		program, err = exec.LookPath("/usr/sbin/nats-server")
@@ -45,7 +47,8 @@ func startServer(t *testing.T, users map[string][]string) (login func(user strin
 	}
 	dir := t.TempDir()
 	config := filepath.Join(dir, "config")
-	require.NoError(t, os.WriteFile(config, []byte("authorization {users: ["+strings.Join(entries, ",")+"]}\n"), 0o600))
+	settings = append(settings, "authorization {users: ["+strings.Join(entries, ",")+"]}\n")
+	require.NoError(t, os.WriteFile(config, []byte(strings.Join(settings, "\n")), 0o600))
 	server := exec.CommandContext(t.Context(), program, "-c", config, "-a", "127.0.0.1", "-p", "-1", "-js", "-sd", dir, "--ports_file_dir", dir)
 	server.Cancel = nil // other cleanups still need it
 	require.NoError(t, server.Start())
@@ -102,4 +105,50 @@ func TestPermissions(t *testing.T) {
 		require.ErrorIs(t, err, nats.ErrPermissionViolation)
 		require.False(t, idemoutbox.IsPermanent(err))
 	})
+}
+
+func TestOnlyTheFunctionRedrivesToAStreamThatItCannotRead(t *testing.T) {
+	t.Parallel()
+	login := startServer(t, map[string][]string{
+		"admin":    {">"},
+		"operator": slices.Concat(toFind, toRedrive, toVerify),
+		"noinfo":   slices.Concat(toFind, toRedrive),
+		"noget":    slices.Concat(toFind, toRedrive, toVerify[:1]),
+	})
+	q := newQueueOn(t, login("admin"), "ORDERS")
+	dead, option := q.createDeadLetters()
+	s := q.sourceOn(q.js, option)
+	q.publish("a")
+
+	noInfo, err := jetstream.New(login("noinfo").Conn(), jetstream.WithDefaultTimeout(time.Hour)) // a denial costs no timeout
+	require.NoError(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	for i, js := range []jetstream.JetStream{notImported{q.js}, login("noget"), noInfo} {
+		require.NoError(t, q.next(s).Reject(ctx, errHandler))
+		_, err := NewDeadLetters(js, q.deadPrefix()).Redrive(ctx, idemdlq.Filter{}, nil)
+		require.ErrorIs(t, err, idemdlq.ErrRefused)
+		require.Equal(t, i+1, q.length(q.stream), "nothing is published")
+		_, err = Redrive(ctx, js, q.deadPrefix())
+		require.NoError(t, err)
+		require.Zero(t, q.length(dead))
+	}
+	require.NoError(t, q.next(s).Reject(ctx, errHandler))
+	moved, err := NewDeadLetters(login("operator"), q.deadPrefix()).Redrive(ctx, idemdlq.Filter{}, nil)
+	require.NoError(t, err)
+	require.Equal(t, 1, moved)
+}
+
+// notImported is the client of an account that imports only the API of the dead-letter stream.
+type notImported struct{ jetstream.JetStream }
+
+func (js notImported) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
+	if name != "ORDERS" {
+		return js.JetStream.Stream(ctx, name)
+	}
+	imported, err := jetstream.NewWithAPIPrefix(js.Conn(), "imported")
+	if err != nil {
+		return nil, err
+	}
+	return imported.Stream(ctx, name)
 }

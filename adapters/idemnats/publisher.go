@@ -87,9 +87,9 @@ func (p *Publisher) publish(ctx context.Context, m idemoutbox.Message) error {
 		return err
 	}
 	// The relay retries. The client's own retries would delay the other messages of the batch.
-	duplicate, err := store(ctx, p.js, msg, jetstream.WithRetryAttempts(0))
+	ack, err := store(ctx, p.js, msg, jetstream.WithRetryAttempts(0))
 	switch {
-	case duplicate:
+	case err == nil && ack.Duplicate:
 		logging.Log(ctx, p.logger, slog.LevelWarn, "idemnats: the stream dropped a message as a duplicate", "id", m.ID, "subject", msg.Subject,
 			"hint", "harmless after a retry; different messages of a stream need different ids, even on different subjects")
 		return nil

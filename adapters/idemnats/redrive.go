@@ -14,8 +14,12 @@ import (
 )
 
 // Redrive moves all dead letters of [WithDeadLetterPrefix] back, as [DeadLetters.Redrive] does.
+//
+// If the user may not read the consumed stream, it warns and goes on. A subject transform or mapping
+// can then lose messages.
 func Redrive(ctx context.Context, js jetstream.JetStream, prefix string) (moved int, err error) {
-	return NewDeadLetters(js, prefix).Redrive(ctx, idemdlq.Filter{}, nil)
+	letters := &DeadLetters{js: js, prefix: prefix, allowUnverified: true}
+	return letters.Redrive(ctx, idemdlq.Filter{}, nil)
 }
 
 // Redrive publishes the dead letters that the filter selects to their original subjects, oldest
@@ -26,7 +30,9 @@ func Redrive(ctx context.Context, js jetstream.JetStream, prefix string) (moved 
 // header idem-msg-id instead, which [Run] reads as Nats-Msg-Id. Every consumer of the subject gets
 // the message again, and those that remember its id skip it.
 //
-// If a subject transform can't be reversed, the error wraps [idemdlq.ErrRefused].
+// The dead letter stays, and the error wraps [idemdlq.ErrRefused], if a subject transform can't be
+// reversed, a subject mapping takes the message past its consumer, or the user may not read the
+// consumed stream to find that out.
 func (l *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
 	moved, err = l.redrive(clientTimeouts{ctx}, filter, progress)
 	if err != nil {
@@ -43,7 +49,7 @@ func (l *DeadLetters) redrive(ctx context.Context, filter idemdlq.Filter, progre
 	if c.info.Config.DenyDelete {
 		return 0, fmt.Errorf("%w: stream %q has DenyDelete, and must allow deletes", idemdlq.ErrRefused, c.info.Config.Name)
 	}
-	routes := newRouter(l.js)
+	routes := &router{js: l.js, allowUnverified: l.allowUnverified, views: make(map[string]streamView)}
 	for !filter.LimitReached(moved) && c.next(ctx) {
 		deleted, err := l.move(ctx, c, routes)
 		if err != nil {
@@ -61,13 +67,17 @@ func (l *DeadLetters) redrive(ctx context.Context, filter idemdlq.Filter, progre
 }
 
 func (l *DeadLetters) move(ctx context.Context, c *cursor, routes *router) (deleted bool, _ error) {
-	origin, _, _ := strings.Cut(c.letter.Origin, "/")
-	to, err := routes.find(ctx, origin, strings.TrimPrefix(c.msg.Subject, l.prefix+"."))
+	from := originOf(c.letter)
+	to, err := routes.find(ctx, from, strings.TrimPrefix(c.msg.Subject, l.prefix+"."))
 	if err != nil {
 		return false, err
 	}
 	ctx = context.WithoutCancel(ctx) // or the message could be left in both streams
-	if err := l.republish(ctx, c.msg, to); err != nil {
+	ack, err := l.republish(ctx, c.msg, to)
+	if err == nil {
+		err = routes.verify(ctx, to, ack, from, c.msg.Data)
+	}
+	if err != nil {
 		return false, fmt.Errorf("publishing to %q: %w", to.subject, err)
 	}
 	if deleted, err = c.delete(ctx); err != nil {
@@ -76,26 +86,29 @@ func (l *DeadLetters) move(ctx context.Context, c *cursor, routes *router) (dele
 	return deleted, nil
 }
 
-func (l *DeadLetters) republish(ctx context.Context, letter *jetstream.RawStreamMsg, to route) error {
+func (l *DeadLetters) republish(ctx context.Context, letter *jetstream.RawStreamMsg, to route) (*jetstream.PubAck, error) {
 	if id := letter.Header.Get(msgIDHeader); id != "" && to.direct {
 		msg := to.message(letter)
 		msg.Header.Del(msgIDHeader)
 		msg.Header.Set(jetstream.MsgIDHeader, id)
-		if duplicate, err := store(ctx, l.js, msg); !duplicate && !errors.Is(err, errNotStored) {
-			return err
+		ack, err := store(ctx, l.js, msg)
+		if dropped := errors.Is(err, errNotStored) || err == nil && ack.Duplicate; !dropped {
+			return ack, err
 		}
 	}
 
 	msg := to.message(letter)
-	bindID(msg, to.stored)
-	_, err := store(ctx, l.js, msg)
+	if to.stored != "" {
+		bindID(msg, to.stored)
+	}
+	ack, err := store(ctx, l.js, msg)
 	for _, name := range []string{adapter.FirstIDHeader, positionHeader} { // the message fitted without these
 		if isTooLarge(err) && msg.Header.Get(name) != "" {
 			msg.Header.Del(name)
-			_, err = store(ctx, l.js, msg)
+			ack, err = store(ctx, l.js, msg)
 		}
 	}
-	return err
+	return ack, err
 }
 
 func (r route) message(letter *jetstream.RawStreamMsg) *nats.Msg {

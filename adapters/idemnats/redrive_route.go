@@ -4,43 +4,46 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/idem-go/idem/idemdlq"
-	"github.com/idem-go/idem/internal/logging"
 )
 
 // route is the way of a dead letter back to its consumer.
 type route struct {
 	subject string // to publish to
-	stored  string // what the stream makes of that subject
+	stored  string // what the stream makes of that subject; "" if that is unknown
 
 	// direct is true if the consumer's own stream takes the message. Otherwise a later stream could
 	// drop it as a duplicate, after the first has confirmed it.
 	direct bool
 }
 
-// router finds routes for one redrive. It reads each stream's configuration once.
+// origin is the consumer that has rejected a message. It is zero if the dead letter had no room for it.
+type origin struct{ stream, consumer string }
+
+func originOf(letter idemdlq.Letter) origin {
+	stream, consumer, _ := strings.Cut(letter.Origin[:max(0, strings.LastIndexByte(letter.Origin, '@'))], "/")
+	return origin{stream: stream, consumer: consumer}
+}
+
+// router finds and verifies the routes of one redrive.
 type router struct {
-	js      jetstream.JetStream
-	configs map[string]jetstream.StreamConfig
+	js              jetstream.JetStream
+	allowUnverified bool
+	views           map[string]streamView
 }
 
-func newRouter(js jetstream.JetStream) *router {
-	return &router{js: js, configs: make(map[string]jetstream.StreamConfig)}
-}
-
-// find returns the route for a message that the stream origin had stored under this subject.
-func (r *router) find(ctx context.Context, origin, stored string) (route, error) {
-	config, err := r.config(ctx, origin)
+// find returns the route for a message that its origin had stored under this subject.
+func (r *router) find(ctx context.Context, from origin, stored string) (route, error) {
+	view, err := r.view(ctx, from.stream)
 	if err != nil {
 		return route{}, err
 	}
+	config := view.config
 	if subject, ok := inputSubject(config, stored); ok {
 		return route{subject: subject, stored: stored, direct: true}, nil
 	}
@@ -50,19 +53,23 @@ func (r *router) find(ctx context.Context, origin, stored string) (route, error)
 		}
 	}
 
-	// The origin is unknown, or gets its messages from another stream.
+	// The origin is unknown, gets its messages from another stream, or has got its transform since.
 	name, err := r.js.StreamNameBySubject(ctx, stored)
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) { // another domain may have it
 		return route{}, err
 	}
-	if config, err = r.config(ctx, name); err != nil {
+	if view, err = r.view(ctx, name); err != nil {
 		return route{}, err
 	}
+	config = view.config
 	if !changes(config.SubjectTransform, stored) {
 		return route{subject: stored, stored: stored}, nil
 	}
 	if subject, ok := inputSubject(config, stored); ok {
 		return route{subject: subject, stored: stored}, nil
+	}
+	if name == from.stream {
+		return route{subject: stored, direct: true}, nil
 	}
 	return route{}, irreversible(name, *config.SubjectTransform, stored)
 }
@@ -70,32 +77,6 @@ func (r *router) find(ctx context.Context, origin, stored string) (route, error)
 func irreversible(stream string, t jetstream.SubjectTransformConfig, stored string) error {
 	return fmt.Errorf("%w: stream %q has a subject transform from %q to %q, which can't be reversed for %q",
 		idemdlq.ErrRefused, stream, t.Source, t.Destination, stored)
-}
-
-// config returns the zero configuration for a stream that doesn't exist, or that the user may not
-// read: that permission is optional.
-func (r *router) config(ctx context.Context, name string) (jetstream.StreamConfig, error) {
-	config, known := r.configs[name]
-	if known || name == "" {
-		return config, nil
-	}
-	switch stream, err := r.js.Stream(ctx, name); {
-	case err == nil:
-		config = stream.CachedInfo().Config
-	case errors.Is(err, jetstream.ErrStreamNotFound), errors.Is(err, jetstream.ErrInvalidStreamName):
-	case ctx.Err() == nil && r.isDenied(name):
-		logging.Log(ctx, nil, slog.LevelWarn, "idemnats: a redrive can't check for subject transforms", "stream", name,
-			"hint", "allow $JS.API.STREAM.INFO for this stream")
-	default:
-		return config, fmt.Errorf("reading stream %q: %w", name, err)
-	}
-	r.configs[name] = config
-	return config, nil
-}
-
-func (r *router) isDenied(stream string) bool {
-	last := r.js.Conn().LastError()
-	return errors.Is(last, nats.ErrPermissionViolation) && strings.Contains(last.Error(), ".STREAM.INFO."+stream+`"`)
 }
 
 // inputSubject returns a subject that a stream takes from publishers, and stores as stored.

@@ -69,6 +69,62 @@ func TestRedriveThroughASubjectTransform(t *testing.T) {
 	}
 }
 
+func TestRedriveThroughASubjectMapping(t *testing.T) {
+	t.Parallel()
+	js := startServer(t, map[string][]string{"admin": {">"}}, `mappings {"*.in.>": "$1.in.v2.>"}`)("admin")
+	for name, test := range map[string]struct {
+		subjects, filter string
+		want             error
+	}{
+		"consumed":  {subjects: ".in.>", filter: ".in.v2.>"},
+		"filtered":  {subjects: ".in.>", filter: ".in.v2.*", want: idemdlq.ErrRefused},
+		"elsewhere": {subjects: ".in.v2.*", filter: ".in.v2.*", want: idemdlq.ErrRefused},
+	} {
+		t.Run(name, func(t *testing.T) {
+			q := newQueueOn(t, js, name)
+			q.updateStream(q.stream, func(c *jetstream.StreamConfig) { c.Subjects = []string{name + test.subjects} })
+			if name == "elsewhere" {
+				_, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "OTHER", Subjects: []string{name + ".in.v2.*.*"}})
+				require.NoError(t, err)
+			}
+			require.NoError(t, q.stream.DeleteConsumer(t.Context(), consumerName))
+			q.config.FilterSubject = name + test.filter
+			q.configure(q.config)
+			dead, option := q.createDeadLetters()
+			s := q.sourceOn(js, option)
+			_, err := js.Publish(t.Context(), name+".in.paid", []byte("order"), jetstream.WithMsgID("a"))
+			require.NoError(t, err)
+			require.NoError(t, q.next(s).Reject(t.Context(), errHandler))
+
+			_, err = Redrive(t.Context(), js, q.deadPrefix())
+			require.ErrorIs(t, err, test.want)
+			if test.want == nil {
+				require.Equal(t, "a", idOf(q.next(s)))
+				return
+			}
+			require.ErrorContains(t, err, name+".in.v2.v2.paid")
+			require.Equal(t, 1, q.length(dead))
+		})
+	}
+}
+
+func TestRedriveOfALetterThatIsOlderThanTheSubjectTransform(t *testing.T) {
+	t.Parallel()
+	q := newClusterQueue(t)
+	q.needTransforms()
+	_, option := q.createDeadLetters()
+	s := q.source(option)
+	q.publish("")
+	first := q.next(s)
+	require.NoError(t, first.Reject(t.Context(), errHandler))
+	q.updateStream(q.stream, func(c *jetstream.StreamConfig) {
+		c.SubjectTransform = &jetstream.SubjectTransformConfig{Source: "*", Destination: "{{wildcard(1)}}.{{partition(4,1)}}"}
+	})
+	_, err := Redrive(t.Context(), q.js, q.deadPrefix())
+	require.NoError(t, err)
+	require.Equal(t, idOf(first), idOf(q.next(s)))
+}
+
 func TestRedriveThroughASource(t *testing.T) {
 	t.Parallel()
 	for name, transformed := range map[string]bool{"unchanged": false, "transformed": true} {

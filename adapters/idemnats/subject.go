@@ -57,11 +57,16 @@ func changes(t *jetstream.SubjectTransformConfig, subject string) bool {
 
 // mayProduce reports whether a transform may have made this subject of another one.
 func mayProduce(t jetstream.SubjectTransformConfig, subject string) bool {
-	pattern := t.Destination
-	if i := strings.IndexAny(pattern, "{$"); i >= 0 { // a function may yield several tokens
-		pattern = pattern[:i] + ">"
+	pattern := tokens(t.Destination)
+	for i, token := range pattern {
+		switch {
+		case wildcardFunction.MatchString(token), partitionFunction.MatchString(token):
+			pattern[i] = "*"
+		case strings.Contains(token, "{"): // another function may yield several tokens
+			pattern[i] = ">"
+		}
 	}
-	return !isFilter(t) && overlap(pattern, subject)
+	return !isFilter(t) && overlap(strings.Join(pattern, "."), subject)
 }
 
 // reverse returns the subject that a transform turns into stored. It fails if the transform drops
