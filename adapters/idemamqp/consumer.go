@@ -57,7 +57,7 @@ func newConsumer(stopCtx context.Context, dial dialer, receiver *Receiver, cfg c
 		deadLetters: newSender(dial, 1),
 		errorLogs:   make(map[int]*backoff.Throttle),
 	}
-	c.deadLetters.failFast = cfg.brokerDeadLetters // the dead-letter exchange works during an alarm
+	c.deadLetters.failFast = cfg.hasDeadLetterExchange() // which works during an alarm
 	c.retry.Link, c.retry.MaxDelay = c.link, maxReconnectDelay
 	c.limitLog.log, c.limitLog.deadLettered = c.log, cfg.brokerDeadLetters
 	return c

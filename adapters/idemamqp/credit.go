@@ -80,10 +80,19 @@ func (c *credit) run() {
 	}
 }
 
-// adjust keeps more than half of a prefetch for the messages that aren't kept.
+// reserve returns how much room is too little. Two consumers with room get messages out of order, so
+// a single worker adds one only when the others are full.
+func (c *credit) reserve() int {
+	if c.session.consumer.ordered {
+		return 0
+	}
+	return c.session.consumer.prefetch / 2
+}
+
+// adjust keeps more than the reserve for the messages that aren't kept.
 func (c *credit) adjust() error {
 	kept := c.keptByConsumer()
-	spare := c.total() - kept[consumerTag] - c.session.consumer.prefetch/2
+	spare := c.total() - kept[consumerTag] - c.reserve()
 	for _, extra := range c.consumers {
 		spare -= kept[extra.tag]
 	}

@@ -1,6 +1,7 @@
 package idemamqp
 
 import (
+	"context"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -136,4 +137,31 @@ func TestAGrownSessionNoticesThatItsQueueIsDeleted(t *testing.T) {
 	q.declareWith(q.name, nil)
 	q.publish("good 3")
 	q.until("new session", b.has(b.handled, 3))
+}
+
+func TestOneWorkerKeepsTheOrderBehindKeptMessages(t *testing.T) {
+	t.Parallel()
+	const total = 300
+	for _, poison := range []int{prefetchPerWorker/2 + 1, prefetchPerWorker} {
+		q, opts := newLimitedQueue(t)
+		all := ids(total)
+		var order []string
+		b := newBooks(t, func(d *Delivery, _ int) error {
+			if d.Msg().MessageId < all[poison] {
+				return errRequeue
+			}
+			order = append(order, d.Msg().MessageId)
+			return nil
+		})
+		ctx, stop := context.WithCancel(t.Context())
+		result := make(chan error, 1)
+		go func() { result <- Run(ctx, dial, q.name, b.Receiver, 1, opts...) }()
+		q.publish(all[:poison]...)
+		q.awaitKept(b, poison)
+		q.publish(all[poison:]...)
+		q.until("good messages handled", b.has(b.handled, total-poison))
+		stop()
+		require.NoError(t, <-result)
+		assert.Equal(t, all[poison:], order)
+	}
 }

@@ -11,9 +11,10 @@ import (
 
 // Headers that RabbitMQ adds.
 const (
-	deliveryCountHeader = "x-delivery-count"
-	streamOffsetHeader  = "x-stream-offset"
-	deathsHeader        = "x-death"
+	deliveryCountHeader   = "x-delivery-count"
+	streamOffsetHeader    = "x-stream-offset"
+	deathsHeader          = "x-death"
+	firstDeathQueueHeader = "x-first-death-queue"
 )
 
 // userIDHeader keeps the UserId of a message that is published again.

@@ -79,7 +79,7 @@ func (d *Delivery) Reject(ctx context.Context, cause error) error {
 		}
 		c := d.session.consumer
 		switch err := c.publishDeadLetter(ctx, &d.msg, cause); {
-		case errors.Is(err, errBlocked) && c.brokerDeadLetters:
+		case errors.Is(err, errBlocked) && c.hasDeadLetterExchange():
 			c.warnOfAlarm(err)
 			return d.session.settle(d, settlement{tag: d.msg.DeliveryTag, outcome: idem.Reject, failed: true})
 		case err != nil:
@@ -124,7 +124,7 @@ func (d *Delivery) Last() bool { return d.session != nil && d.session.limit.isNe
 // BrokerDeadLetters reports whether the queue dead-letters the message at its delivery limit, and
 // whether the next requeue exceeds that limit. See [WithBrokerDeadLetters].
 func (d *Delivery) BrokerDeadLetters() (enabled, onNextRequeue bool) {
-	if d.session == nil || !d.session.consumer.deadLettersAtLimit() {
+	if d.session == nil || !d.session.consumer.brokerDeadLetters || d.session.limit.limit == NoDeliveryLimit {
 		return false, false
 	}
 	return true, d.session.limit.isReached(d.redeliveries)

@@ -150,3 +150,15 @@ func TestAMessageDoesNotInheritTheRouteOfARedrivenOne(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, []string{"", next.name}, []string{d.Msg().Exchange, d.Msg().RoutingKey})
 }
+
+func TestAMessageKeepsItsRouteThroughADelayQueue(t *testing.T) {
+	t.Parallel()
+	q := newDeclaredQueue(t)
+	delay := newQueueWith(t, amqp.Table{"x-message-ttl": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": q.name})
+	q.send("", q.dead, amqp.Publishing{Headers: amqp.Table{exchangeHeader: "events", routingKeyHeader: "order.paid"}})
+	_, err := Redrive(t.Context(), dial, q.dead, delay.name)
+	require.NoError(t, err)
+	d, err := q.consumer(newBooks(t, nil).Receiver).next(t.Context())
+	require.NoError(t, err)
+	assert.Equal(t, []string{"events", "order.paid"}, []string{d.Msg().Exchange, d.Msg().RoutingKey})
+}

@@ -243,3 +243,33 @@ func TestAGroupGoesOnWhenTheBrokerHasDeadLetteredItsHead(t *testing.T) {
 	verify()
 	assert.Equal(t, "poison", q.take(q.dead, 1)[0].MessageId)
 }
+
+// Without a limit, a quorum queue of RabbitMQ 3 requeues to its end, and never dead-letters.
+func TestAGroupKeepsItsOrderWithTheDefaultLimit(t *testing.T) {
+	t.Parallel()
+	q := newQueueWith(t, amqp.Table{"x-queue-type": "quorum", "x-dead-letter-exchange": "amq.direct"})
+	q.publish(ids(2 * testPrefetch)...)
+	b, verify := q.inOrder(2*testPrefetch, func(d *Delivery, run int) error {
+		if d.Msg().MessageId == ids(1)[0] && run == 1 {
+			return errRequeue
+		}
+		return nil
+	})
+	q.run(b.Receiver, dial, WithBrokerDeadLetters())
+	verify()
+}
+
+func TestWithDeclareAloneKeepsAMessageNearTheLimit(t *testing.T) {
+	t.Parallel()
+	q := newDeclaredQueue(t)
+	b := newBooks(t, func(d *Delivery, run int) error {
+		if run < 6 {
+			return errRequeue
+		}
+		assert.Equal(t, 2, d.redeliveries)
+		return nil
+	})
+	q.publish("a")
+	q.run(b.Receiver, dial, WithDeclare(), WithDeliveryLimit(4))
+	q.until("message handled", b.has(b.handled, 1))
+}

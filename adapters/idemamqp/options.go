@@ -57,8 +57,8 @@ func WithIDFrom(read idemid.Func) Option {
 
 // WithDeclare makes Run declare its queue on each connection, as [DeclareQueue] does. It changes the
 // defaults of two options: [WithDeadLetterQueue] to the queue's name with ".dead", and
-// [WithDeliveryLimit] to [NoDeliveryLimit]. It implies [WithBrokerDeadLetters].
-func WithDeclare() Option { return func(c *config) { c.declare, c.brokerDeadLetters = true, true } }
+// [WithDeliveryLimit] to [NoDeliveryLimit].
+func WithDeclare() Option { return func(c *config) { c.declare = true } }
 
 // WithDeadLetterQueue makes Reject publish the message to a queue, with the headers idem-origin
 // and idem-error, and ack it once the broker has confirmed that. The queue must exist, unless
@@ -80,7 +80,7 @@ func WithDeliveryLimit(n int) Option { return func(c *config) { c.deliveryLimit 
 // limit, also within a group. Only transient failures are still retried in memory.
 //
 // If the queue has no dead-letter exchange, RabbitMQ deletes those messages. If its limit isn't
-// the default, also pass [WithDeliveryLimit], so that a group doesn't wait for a dead letter.
+// the default, which is none before RabbitMQ 4.0, also pass [WithDeliveryLimit]: groups depend on it.
 func WithBrokerDeadLetters() Option { return func(c *config) { c.brokerDeadLetters = true } }
 
 type config struct {
@@ -126,10 +126,7 @@ func newConfig(queue string, receiver *Receiver, workers int, opts []Option) (co
 	return c, nil
 }
 
-// deadLettersAtLimit reports whether requeues take a message to the dead-letter exchange in the end.
-func (c *config) deadLettersAtLimit() bool {
-	return c.brokerDeadLetters && (c.deliveryLimit == nil || *c.deliveryLimit != NoDeliveryLimit)
-}
+func (c *config) hasDeadLetterExchange() bool { return c.brokerDeadLetters || c.declare }
 
 func (c *config) validate() error {
 	if c.prefetch < 1 || c.prefetch > maxPrefetch {

@@ -24,8 +24,8 @@ func (msg *outgoing) noteRoute(exchange, key string) {
 	msg.notes = append(msg.notes, adapter.Header{Name: routingKeyHeader, Value: key}, adapter.Header{Name: exchangeHeader, Value: exchange})
 }
 
-// confineRoute makes the noted route count only in the queue that the message goes to. A consumer
-// may copy all headers to messages of its own.
+// confineRoute makes the noted route count only in the queue that the message goes to, and where the
+// broker dead-letters it from there. A consumer may copy all headers to messages of its own.
 func (msg *outgoing) confineRoute() {
 	noted := slices.ContainsFunc(msg.notes, func(h adapter.Header) bool { return h.Name == exchangeHeader })
 	if noted || msg.Headers[exchangeHeader] != nil {
@@ -39,7 +39,8 @@ func restoreRoute(msg *amqp.Delivery) {
 	if !ok || msg.Exchange != "" {
 		return
 	}
-	if queue, confined := msg.Headers[redrivenToHeader].(string); !confined || queue == msg.RoutingKey {
+	queue, confined := msg.Headers[redrivenToHeader].(string)
+	if !confined || queue == msg.RoutingKey || msg.Headers[firstDeathQueueHeader] == queue {
 		msg.Exchange = exchange
 		msg.RoutingKey, _ = msg.Headers[routingKeyHeader].(string)
 	}
@@ -59,7 +60,7 @@ func routeBeforeDeath(msg *amqp.Delivery) (exchange, key string) {
 		death, _ := entry.(amqp.Table)
 		queue, _ := death["queue"].(string)
 		keys, _ := death["routing-keys"].([]any)
-		if msg.Headers["x-first-death-queue"] == queue && len(keys) > 0 {
+		if msg.Headers[firstDeathQueueHeader] == queue && len(keys) > 0 {
 			exchange, _ = death["exchange"].(string)
 			key, _ = keys[0].(string)
 		}
