@@ -40,6 +40,7 @@ type handlerRun struct {
 // classify returns the error of a message's failed transaction, as [idem.Transient] if it is to use
 // no attempt.
 func (f *freeRetries) classify(d idem.Delivery, claim ID, run handlerRun, err error) error {
+	blocked := errors.Is(err, sqlerr.ErrBlocked)
 	switch {
 	case idem.IsTransient(err), errors.Is(err, ErrInterrupted):
 		return err
@@ -47,13 +48,13 @@ func (f *freeRetries) classify(d idem.Delivery, claim ID, run handlerRun, err er
 		return idem.Transient(err)
 	case run.expired:
 		return err
-	case errors.Is(err, ErrUnavailable), errors.Is(err, ErrUnknown):
+	case errors.Is(err, ErrUnavailable) && !blocked, errors.Is(err, ErrUnknown):
 		if n := f.add(keyOf(d, claim), failureCounts{lostConnections: 1}).lostConnections; n > freeLostConnections {
 			return fmt.Errorf("idemstore: %d runs of the message have lost their connection; the last took %v, "+
 				"so check the server's idle timeout and the driver's read timeout: %w", n, run.took.Round(time.Millisecond), err)
 		}
 		return idem.Transient(err)
-	case sqlerr.IsConflict(err) && !errors.Is(err, ErrKept):
+	case (blocked || sqlerr.IsConflict(err)) && !errors.Is(err, ErrKept):
 		if n := f.add(keyOf(d, claim), failureCounts{conflicts: 1}).conflicts; n > freeConflicts {
 			return fmt.Errorf("idemstore: %d runs of the message have conflicted with other transactions: %w", n, err)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -17,10 +18,10 @@ import (
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
-func newSubject(t testing.TB, change ...func(*pgxpool.Config)) *sqltest.Subject {
+func newSubject(t testing.TB, timeout time.Duration, change ...func(*pgxpool.Config)) *sqltest.Subject {
 	a, logs := newApp(t), &sqltest.Log{}
 	pool := pgtest.Pool(t, pgtest.DSN(), append(change, pgtest.Param("search_path", a.schema))...)
-	s := New(pool, WithSchema(a.schema), WithWindow(sqltest.Window), WithLogger(logs.Logger()))
+	s := New(pool, WithSchema(a.schema), WithWindow(sqltest.Window), WithLogger(logs.Logger()), WithCallTimeout(timeout))
 	return &sqltest.Subject{
 		Dialect: "PostgreSQL", Store: s, Runner: s.InTx(pgx.TxOptions{}), Log: logs,
 		Migrate: s.Migrate, Sweep: s.sweep, AfterCommit: AfterCommit, Count: func(from string) int { return a.count(from) },
@@ -46,7 +47,7 @@ func newSubject(t testing.TB, change ...func(*pgxpool.Config)) *sqltest.Subject 
 func TestCommonRules(t *testing.T) {
 	sqltest.Run(t, func(t *testing.T) *sqltest.Subject {
 		proxy := testproxy.New(t, pgtest.Addr())
-		s := newSubject(t, func(config *pgxpool.Config) {
+		s := newSubject(t, time.Minute, func(config *pgxpool.Config) {
 			config.ConnConfig.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 				return new(net.Dialer).DialContext(ctx, "tcp", proxy.Addr())
 			}
@@ -56,7 +57,16 @@ func TestCommonRules(t *testing.T) {
 	})
 }
 
-func BenchmarkFirstBatch(b *testing.B) { newSubject(b).BenchmarkFirstBatch(b) }
+func TestLongWaits(t *testing.T) {
+	t.Parallel()
+	sqltest.RunWaits(t, func(t *testing.T) *sqltest.Subject { return newSubject(t, sqltest.ShortTimeout, pgtest.MaxConns(2)) })
+}
+
+func TestReadOnlyDatabase(t *testing.T) {
+	newSubject(t, time.Minute, pgtest.Param("default_transaction_read_only", "on")).CheckReadOnlyDatabase(t)
+}
+
+func BenchmarkFirstBatch(b *testing.B) { newSubject(b, time.Minute).BenchmarkFirstBatch(b) }
 
 func TestFirstBatchInEachExecMode(t *testing.T) {
 	for _, mode := range pgtest.Modes() {

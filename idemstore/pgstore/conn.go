@@ -2,6 +2,7 @@ package pgstore
 
 import (
 	"context"
+	"errors"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -24,13 +25,22 @@ func withConn(ctx context.Context, pool *pgxpool.Pool, write func(*pgxpool.Conn)
 	})
 }
 
-// acquire takes a connection from the pool.
+// acquire takes a connection from the pool. It waits beyond the timeout as long as other transactions
+// get their turn.
 func (s *Store) acquire(ctx context.Context) (conn *pgxpool.Conn, err error) {
-	err = s.timeout.Do(ctx, func(ctx context.Context) error {
-		conn, err = s.pool.Acquire(ctx)
-		return err
-	})
-	return conn, err
+	for {
+		before := s.acquired.Load()
+		err = s.timeout.Do(ctx, func(ctx context.Context) error {
+			conn, err = s.pool.Acquire(ctx)
+			return err
+		})
+		if err == nil {
+			s.acquired.Add(1)
+		}
+		if !errors.Is(err, sqlcommon.ErrNoResponse) || s.acquired.Load() == before {
+			return conn, err
+		}
+	}
 }
 
 // detached makes a call that doesn't end with the request, such as a commit: a caller that hangs up

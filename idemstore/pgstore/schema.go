@@ -22,7 +22,7 @@ const Schema = sqlcommon.PostgresSchema
 // warning for a missing index or another column type. Without [WithSchema] it also warns if
 // sqlstore, which follows the search path, would use another table.
 func (s *Store) Migrate(ctx context.Context) error {
-	if err := s.timeout.Do(ctx, s.migrate); err != nil {
+	if err := s.timeout.OrDeadline(ctx).Do(ctx, s.migrate); err != nil {
 		return fmt.Errorf("pgstore: migrate %s: %w", s.table, err)
 	}
 	return nil

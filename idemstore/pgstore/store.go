@@ -3,6 +3,7 @@ package pgstore
 import (
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -27,6 +28,7 @@ type Store struct {
 	schemaNamed bool // by WithSchema
 	sweeper     *sqlcommon.Sweeper
 	groups      *groupCommitter // nil: each write commits alone
+	acquired    *atomic.Uint64  // how many connections its transactions have got
 	warnedSites *sync.Map       // the call sites that warnOtherPool has named
 }
 
@@ -53,6 +55,9 @@ func WithWindow(d time.Duration) Option {
 // WithCallTimeout sets how long the store waits for each of its own calls of the database, such as
 // getting a connection, a claim or a commit. It doesn't bound the work, [Store.First],
 // [Store.FirstBatch] or [Store.ListUnfinished]. The default is 30 seconds.
+//
+// A transaction waits longer for a full pool as long as others get their turn, and [Store.Migrate]
+// if its context has a later deadline.
 func WithCallTimeout(d time.Duration) Option {
 	return func(s *Store) { s.timeout = sqlcommon.Timeout(d) }
 }
@@ -69,6 +74,7 @@ func New(pool *pgxpool.Pool, opts ...Option) *Store {
 	s.sql = statementsFor(s.table)
 	s.sweeper = &sqlcommon.Sweeper{Delete: s.sweep, Warn: s.warnSweep}
 	s.warnedSites = new(sync.Map)
+	s.acquired = new(atomic.Uint64)
 	s.groups = newGroupCommitter(s)
 	return s
 }

@@ -155,7 +155,7 @@ func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemsto
 	workBegan := t.reached(phaseWorking)
 	failure := sqlcommon.Failure{Claim: t.claim, Cause: t.setup.AddTo(cause)}
 	rec, found, connErr := t.rollback(ctx)
-	sqlcommon.DiscardReadOnly(ctx, t.store, cause)
+	failure.Cause = sqlcommon.DiscardReadOnly(ctx, t.store, failure.Cause)
 	if connErr != nil && t.claims() {
 		rec, found = t.lookupInPool(ctx)
 	}

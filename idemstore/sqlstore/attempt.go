@@ -177,7 +177,7 @@ func (a *attempt) resolveFailure(ctx context.Context, cause error) (*idemstore.R
 		failure.CommitSent = (lostAtCommit || a.readyToCommit && a.claims()) && !sqlcommon.IsCommitRefused(cause)
 		failure.Unavailable = sqlcommon.IsUnavailable(cause, a.disconnected || lostAtCommit)
 	}
-	sqlcommon.DiscardReadOnly(ctx, a.store, cause)
+	failure.Cause = sqlcommon.DiscardReadOnly(ctx, a.store, failure.Cause)
 	if a.claims() {
 		failure.Stored, _ = a.store.lookupIn(ctx, a.runner.aside, a.claim.ID) // after an error, cause stands
 	}

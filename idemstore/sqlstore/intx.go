@@ -24,8 +24,8 @@ var (
 // The context of work is derived from ctx. What Begin adds to it, such as the transaction,
 // is there for the endpoint.
 //
-// Begin runs in a goroutine of its own, and sees a panic of the work as an error. It is abandoned
-// if it takes longer than [WithCallTimeout] before or after the work.
+// Begin runs in a goroutine of its own. It is abandoned if it takes longer than [WithCallTimeout]
+// before or after the work.
 type Begin = func(ctx context.Context, work func(ctx context.Context, tx Tx) error) error
 
 // InTx returns a Runner that does the work in a transaction of begin, and keeps the claim

@@ -23,11 +23,12 @@ type Store struct {
 	table   string       // as it stands in SQL
 	logger  *slog.Logger // nil: the default
 
-	running     sync.Map // the IDs whose work this process does in a transaction
-	sweeper     sqlcommon.Sweeper
-	session     atomic.Pointer[session] // see poolSession
-	connecting  atomic.Bool             // see connectAfterDeadline
-	warnedSites sync.Map                // the call sites that warnOnce has named
+	running      sync.Map // the IDs whose work this process does in a transaction
+	sweeper      sqlcommon.Sweeper
+	session      atomic.Pointer[session] // see poolSession
+	connecting   atomic.Bool             // see connectAfterDeadline
+	transactions atomic.Uint64           // how many have begun
+	warnedSites  sync.Map                // the call sites that warnOnce has named
 }
 
 // Option sets up a Store.
@@ -53,6 +54,9 @@ func WithLogger(logger *slog.Logger) Option {
 // WithCallTimeout sets how long the store waits for each of its own calls of the database, such as
 // getting a connection, a claim or a commit. It doesn't bound the work, [Store.First],
 // [Store.FirstBatch] or [Store.ListUnfinished]. The default is 30 seconds.
+//
+// A transaction waits longer for a full pool as long as others get their turn, and [Store.Migrate]
+// if its context has a later deadline.
 func WithCallTimeout(d time.Duration) Option {
 	return func(s *Store) { s.timeout = sqlcommon.Timeout(d) }
 }

@@ -1,6 +1,7 @@
 package sqlstore
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -9,15 +10,15 @@ import (
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
 
-var errPanicked = errors.New("sqlstore: the work panicked")
+var errGoexit = errors.New("sqlstore: the work ended its goroutine")
 
 // transaction is what a [Begin] has passed to its work.
 type transaction struct {
 	Tx
 	ctx     context.Context
 	timeout sqlcommon.Timeout
-	end     chan error // takes the work's error, for which Begin waits
-	hung    error      // of an abandoned call, which still has the connection
+	end     chan func() error // Begin waits for a function that returns or panics as the work did
+	hung    error             // of an abandoned call, which still has the connection
 }
 
 // send runs statements of the store's own. It waits for them until the store's timeout, or until
@@ -60,14 +61,14 @@ type beginCall struct {
 func startBegin(ctx context.Context, begin Begin, timeout sqlcommon.Timeout) beginCall {
 	begun := make(chan *transaction)
 	handOver := func(txCtx context.Context, tx Tx) error {
-		t := &transaction{Tx: tx, ctx: txCtx, timeout: timeout, end: make(chan error, 1)}
+		t := &transaction{Tx: tx, ctx: txCtx, timeout: timeout, end: make(chan func() error, 1)}
 		select {
 		case begun <- t:
 		case <-ctx.Done():
 		}
 		select {
-		case err := <-t.end:
-			return err
+		case end := <-t.end:
+			return end()
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -88,26 +89,58 @@ func (b beginCall) next(ctx context.Context) (*transaction, error) {
 	})
 }
 
-// use calls do, and has Begin commit or roll back, also after a panic. It returns the next
-// transaction if Begin begins anew.
+// use calls do, and has Begin commit or roll back. It returns the next transaction if Begin begins
+// anew.
 func (b beginCall) use(t *transaction, do func(*transaction) error) (next *transaction, err error) {
-	err = errPanicked
+	doErr := errGoexit
 	defer func() {
-		endErr := t.hung
-		if endErr == nil {
-			t.end <- err
-			next, endErr = b.next(context.Background())
+		if t.hung != nil {
+			err = cmp.Or(doErr, t.hung)
+			return
 		}
-		if err == nil { // else it stands, whatever Begin makes of it
-			err = endErr
+		if v := recover(); v != nil {
+			next, err = b.forwardPanic(t, v)
+			return
 		}
+		t.end <- func() error { return doErr }
+		next, err = b.next(context.Background())
+		err = cmp.Or(doErr, err) // whatever Begin makes of it
 	}()
-	return nil, do(t)
+	doErr = do(t)
+	return nil, doErr
 }
 
-// transact calls do in a transaction. Waiting for a connection ends with ctx, but a
-// transaction that has begun doesn't: a caller that hangs up is one that will try again.
+// forwardPanic repeats the work's panic in Begin. Unless Begin recovers it, the panic goes on in this
+// goroutine, whose stack shows where it began.
+func (b beginCall) forwardPanic(t *transaction, v any) (*transaction, error) {
+	t.end <- func() error { panic(v) }
+	next, err := b.next(context.Background())
+	if errors.Is(err, sqlcommon.ErrAbandoned) {
+		panic(v)
+	}
+	return next, cmp.Or(err, fmt.Errorf("sqlstore: the work panicked: %v", v))
+}
+
+// transact calls do in a transaction. It waits for a full pool beyond the timeout, as long as other
+// transactions get their turn.
 func (r *inTx) transact(ctx context.Context, do func(*transaction) error) error {
+	for {
+		before, called := r.transactions.Load(), false
+		err := r.transactOnce(ctx, func(t *transaction) error {
+			called = true
+			r.transactions.Add(1)
+			return do(t)
+		})
+		queued := !called && errors.Is(err, sqlcommon.ErrNoResponse) && isFull(r.db)
+		if !queued || r.transactions.Load() == before {
+			return err
+		}
+	}
+}
+
+// transactOnce calls Begin once. Waiting for a connection ends with ctx, but a
+// transaction that has begun doesn't: a caller that hangs up is one that will try again.
+func (r *inTx) transactOnce(ctx context.Context, do func(*transaction) error) error {
 	detached, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	stop := context.AfterFunc(ctx, cancel)

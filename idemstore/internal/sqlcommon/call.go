@@ -39,6 +39,15 @@ func (t Timeout) Do(ctx context.Context, call func(context.Context) error) error
 	return err
 }
 
+// OrDeadline returns the time until the deadline of ctx if that is longer. It is for migrations, whose
+// callers know best how long they may take.
+func (t Timeout) OrDeadline(ctx context.Context) Timeout {
+	if deadline, ok := ctx.Deadline(); ok && t > 0 {
+		return max(t, Timeout(time.Until(deadline)))
+	}
+	return t
+}
+
 // Call is [Timeout.Do] for a call that may ignore its context: see [Await].
 func Call[T any](ctx context.Context, timeout Timeout, call func(context.Context) (T, error)) (value T, err error) {
 	err = timeout.Do(ctx, func(ctx context.Context) (err error) {

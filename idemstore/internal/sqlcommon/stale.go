@@ -5,6 +5,7 @@ import (
 	"database/sql/driver"
 	"errors"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 )
 
@@ -27,8 +28,12 @@ func isStale(err error) bool { return IsReadOnly(err) || errors.Is(err, driver.E
 // DiscardReadOnly clears the store's pool of read-only connections, if one of them may have failed
 // a transaction with cause. It sends a write that changes nothing through [RetryStale]. That also
 // reaches the connection of an ORM's transaction, and spares a pool that wasn't the cause.
-func DiscardReadOnly(ctx context.Context, store idemstore.Store, cause error) {
-	if IsReadOnly(cause) {
-		_ = store.Release(ctx, idemstore.Claim{}) // the caller reports cause
+//
+// It returns cause, as idem.Transient if a new connection is read-only too. A message without an id
+// has no claim that would show that outage.
+func DiscardReadOnly(ctx context.Context, store idemstore.Store, cause error) error {
+	if IsReadOnly(cause) && IsReadOnly(store.Release(ctx, idemstore.Claim{})) {
+		return idem.Transient(cause)
 	}
+	return cause
 }

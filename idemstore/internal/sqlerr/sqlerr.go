@@ -9,6 +9,10 @@ import (
 	"strings"
 )
 
+// ErrBlocked is wrapped if a statement of idem's own in the work has timed out. That costs the
+// connection, but the usual cause is another transaction's lock, such as a migration's.
+var ErrBlocked = errors.New("its table may be locked")
+
 // SQLState returns the code of a PostgreSQL server's error, or "" if err isn't one.
 func SQLState(err error) string {
 	var coded interface{ SQLState() string } // pgx, lib/pq

@@ -79,7 +79,7 @@ func (t *Table) createOnPostgres(ctx context.Context, tables []string) error {
 }
 
 func (t *Table) execAll(ctx context.Context, statements []string) error {
-	_, err := sqlcommon.Call(ctx, t.timeout, func(ctx context.Context) (struct{}, error) {
+	_, err := sqlcommon.Call(ctx, t.timeout.OrDeadline(ctx), func(ctx context.Context) (struct{}, error) {
 		return struct{}{}, t.db.ExecAll(ctx, statements)
 	})
 	return t.wrapError("migrate", err)

@@ -126,6 +126,23 @@ func (s *Subject) checkReadOnlyConnectionsAreDiscarded(t *testing.T) {
 		s.receive(id, s.pay)
 		want(t, "payments", s.Count("payments"), i+1)
 	}
+	if s.Dialect == "PostgreSQL" {
+		want(t, "a handler that makes itself read-only", s.receive("", func(ctx context.Context) error {
+			return errors.Join(s.Exec(ctx, "SET TRANSACTION READ ONLY"), s.pay(ctx))
+		}), "rejected in run 3")
+	}
+}
+
+// CheckReadOnlyDatabase needs a Subject whose new connections are read-only too. A message without
+// an id has no claim that would fail before its handler.
+func (s *Subject) CheckReadOnlyDatabase(t *testing.T) {
+	runs := 0
+	want(t, "message", s.receive("", func(ctx context.Context) error {
+		if runs++; runs <= 3 {
+			return s.pay(ctx)
+		}
+		return nil
+	}), "handled in run 4")
 }
 
 // checkRollbackIsNotReported: ClaimFirst runs work again whose transaction the server has ended.

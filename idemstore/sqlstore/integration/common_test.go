@@ -41,9 +41,9 @@ func newSubject(t testing.TB, dialect Dialect, route func(addr string) string) *
 	return newSubjectOn(t, db, dialect)
 }
 
-func newSubjectOn(t testing.TB, db *sql.DB, dialect Dialect) *sqltest.Subject {
+func newSubjectOn(t testing.TB, db *sql.DB, dialect Dialect, opts ...Option) *sqltest.Subject {
 	a, logs := newAppOn(t, db, dialect), &sqltest.Log{}
-	s := New(db, dialect, WithWindow(sqltest.Window), WithLogger(logs.Logger()))
+	s := New(db, dialect, append(opts, WithWindow(sqltest.Window), WithLogger(logs.Logger()))...)
 	return &sqltest.Subject{
 		Dialect: nameOf(dialect), Store: s, Runner: s.InSQLTx(nil), Log: logs,
 		Migrate: s.Migrate, Sweep: a.sweep, AfterCommit: AfterCommit, Count: a.count,
@@ -96,6 +96,24 @@ func TestCommonRulesOnLibPQ(t *testing.T) {
 		s.Proxy = proxy
 		return s
 	})
+}
+
+func TestLongWaits(t *testing.T) {
+	t.Parallel()
+	sqltest.RunWaits(t, func(t *testing.T) *sqltest.Subject {
+		db := databases[0].open(t)
+		db.SetMaxOpenConns(2)
+		return newSubjectOn(t, db, PostgreSQL, WithCallTimeout(sqltest.ShortTimeout))
+	})
+}
+
+func TestReadOnlyDatabase(t *testing.T) {
+	var params map[string]string
+	db := openPostgresWith(t, func(c *pgx.ConnConfig) { params = c.RuntimeParams })
+	s := newSubjectOn(t, db, PostgreSQL)
+	params["default_transaction_read_only"] = "on"
+	db.SetMaxIdleConns(0)
+	s.CheckReadOnlyDatabase(t)
 }
 
 func BenchmarkFirstBatch(b *testing.B) {

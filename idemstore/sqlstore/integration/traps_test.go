@@ -359,3 +359,25 @@ func TestCallerHangsUpDuringTheWork(t *testing.T) {
 		require.Equal(t, 1, a.payments())
 	})
 }
+
+func TestBeginMayRecoverAPanic(t *testing.T) {
+	a := newApp(t, databases[0])
+	work := func(ctx context.Context) ([]byte, error) { _, _ = a.pay(ctx); panic("broken") }
+	require.PanicsWithValue(t, "broken", func() { _, _ = a.run("k", work) })
+	for text, reported := range map[string]error{errWork.Error(): errWork, "the work panicked: broken": nil} {
+		a.Runner = a.InTx(func(ctx context.Context, work func(context.Context, Tx) error) (err error) {
+			defer func() {
+				if recover() == "broken" {
+					err = reported
+				}
+			}()
+			return plain(a.db)(ctx, work)
+		})
+		require.NotPanics(t, func() {
+			_, err := a.run("k", work)
+			require.ErrorContains(t, err, text)
+		})
+	}
+	a.first("k", a.pay)
+	require.Equal(t, 1, a.payments())
+}
