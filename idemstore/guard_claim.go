@@ -13,7 +13,7 @@ type claimStatus int
 
 const (
 	claimUnknown claimStatus = iota // the store could not be read
-	claimAbsent                     // never written, released, or expired
+	claimAbsent                     // never written, expired, released, or given up by this process
 	claimMine                       // running, with the token that was asked about
 	claimForeign                    // running, with another token
 	claimDone
@@ -96,6 +96,8 @@ func (g *Guard) lookup(ctx context.Context, c Claim) (claimStatus, error) {
 		return claimDone, nil
 	case rec.Token == c.Token:
 		return claimMine, nil
+	case g.recovery.isUnreleased(Claim{ID: c.ID, Token: rec.Token}): // writeClaim will release it
+		return claimAbsent, nil
 	default:
 		return claimForeign, nil
 	}

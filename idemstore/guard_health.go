@@ -52,9 +52,6 @@ func (g *Guard) write(ctx context.Context, id ID, call storeCall) (err error) {
 	if err != nil || g.StoreDown() {
 		g.outage.recordDown(g.lease)
 	}
-	if err == nil {
-		g.outage.recordUp()
-	}
 	switch g.writes.Record(err) {
 	case breaker.Opened:
 		g.log(ctx, slog.LevelError, "idemstore: the store fails", "failClosed", g.failClosed, "error", err)

@@ -26,6 +26,9 @@ type unreleasedClaim struct {
 	expires time.Time
 }
 
+// blocks reports whether the store may still have the claim. The zero value doesn't block.
+func (c unreleasedClaim) blocks() bool { return time.Now().Before(c.expires) }
+
 // recoverStore repeats the releases that have failed, and finds out whether the store is back. A
 // write that fails schedules the next recovery.
 func (g *Guard) recoverStore() {
@@ -39,7 +42,7 @@ func (g *Guard) recoverStore() {
 	if g.StoreDown() {
 		// Only a claim shows it: a store that is full still deletes and reads.
 		probe := Claim{ID: NewID("guard probe", g.name), Token: NewToken()}
-		_ = g.write(ctx, probe.ID, func(ctx context.Context) error { // write logs the result
+		_ = g.writeClaim(ctx, probe.ID, func(ctx context.Context) error { // write logs the result
 			_, err := g.store.Claim(ctx, probe, time.Millisecond)
 			return err
 		})
@@ -49,7 +52,7 @@ func (g *Guard) recoverStore() {
 // writeClaim is write for a call that takes, renews or completes a claim. It first repeats a release
 // of that id that has failed, or else this process would take its own old claim for another's.
 func (g *Guard) writeClaim(ctx context.Context, id ID, call storeCall) error {
-	return g.write(ctx, id, func(ctx context.Context) error {
+	err := g.write(ctx, id, func(ctx context.Context) error {
 		if old, found := g.recovery.findUnreleased(id); found {
 			if err := g.store.Release(ctx, old); err != nil {
 				return err
@@ -58,6 +61,10 @@ func (g *Guard) writeClaim(ctx context.Context, id ID, call storeCall) error {
 		}
 		return call(ctx)
 	})
+	if err == nil { // a release doesn't count, since a store that is full still deletes
+		g.outage.recordUp()
+	}
+	return err
 }
 
 // schedule has run called after recoveryDelay, in place of an earlier appointment.
@@ -78,7 +85,7 @@ func (r *recovery) schedule(run func()) {
 func (r *recovery) addUnreleased(c unreleasedClaim) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if _, found := r.unreleased[c.ID]; !found && len(r.unreleased) < maxPending {
+	if !r.unreleased[c.ID].blocks() && len(r.unreleased) < maxPending {
 		r.unreleased[c.ID] = c
 	}
 }
@@ -86,8 +93,13 @@ func (r *recovery) addUnreleased(c unreleasedClaim) {
 func (r *recovery) findUnreleased(id ID) (Claim, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	c, found := r.unreleased[id]
-	return c.Claim, found
+	c := r.unreleased[id]
+	return c.Claim, c.blocks()
+}
+
+func (r *recovery) isUnreleased(c Claim) bool {
+	unreleased, found := r.findUnreleased(c.ID)
+	return found && unreleased == c
 }
 
 func (r *recovery) removeUnreleased(c Claim) {
@@ -102,8 +114,7 @@ func (r *recovery) removeUnreleased(c Claim) {
 func (r *recovery) allUnreleased() []unreleasedClaim {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now := time.Now()
-	maps.DeleteFunc(r.unreleased, func(_ ID, c unreleasedClaim) bool { return now.After(c.expires) })
+	maps.DeleteFunc(r.unreleased, func(_ ID, c unreleasedClaim) bool { return !c.blocks() })
 	return slices.Collect(maps.Values(r.unreleased))
 }
 
