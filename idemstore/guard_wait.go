@@ -14,7 +14,7 @@ const (
 	maxPollInterval = 250 * time.Millisecond
 
 	// localWaitThreshold tells a wait for a handler of this process from one that ended at once.
-	// A mistake costs one more TryBegin, or one poll.
+	// A mistake costs one more TryBegin or one poll; in an outage, a wait as for another replica.
 	localWaitThreshold = time.Millisecond
 )
 

@@ -27,7 +27,7 @@ func (d *delivery) checkMissedDeadline() {
 // checkNotIdling checks a process that no server keeps waiting.
 func (p *process) checkNotIdling() {
 	broker, store := p.replica.brokerLink, p.replica.storeLink
-	if broker.calls > 0 || store.calls > 0 || !store.healthyFor(p.Lease+maxLateness+2*guardRecovery) {
+	if broker.calls > 0 || store.calls > 0 || p.mayAwaitStore() {
 		return
 	}
 	stopping, idleWorker := p.reached(p.stoppedAt), len(p.running) < p.workers()
@@ -49,6 +49,18 @@ func (p *process) checkNotIdling() {
 	}
 }
 
+// mayAwaitStore reports whether a fault of the store can still keep p's messages waiting.
+func (p *process) mayAwaitStore() bool {
+	store := p.replica.storeLink
+	if store.hadOnly(refuses, readOnly) { // so no call that failed has left a claim
+		return p.Guard == failClosed && !store.healthyFor(2*guardRecovery)
+	}
+	return !store.healthyFor(p.strayClaimLasts())
+}
+
+// strayClaimLasts bounds the wait for a claim that nobody renews or releases.
+func (s *settings) strayClaimLasts() time.Duration { return s.Lease + maxLateness + 2*guardRecovery }
+
 // lossNoticed returns by when the Receiver is told that d is lost.
 func (d *delivery) lossNoticed() moment {
 	if d.Broker == plainBroker {
@@ -60,7 +72,7 @@ func (d *delivery) lossNoticed() moment {
 // isDue reports whether d has no backoff, duplicate or group to wait for.
 func (d *delivery) isDue() bool {
 	for _, other := range d.job.deliveries {
-		if other.process != d.process && d.Guard.shared() || other != d && other.process == d.process && other.doneAt == never {
+		if other != d && d.mayAwaitClaimOf(other) {
 			return false
 		}
 		if other.process == d.process && !d.past(max(other.lastRun().end, other.calledAt)+d.longestBackoff()) {
@@ -68,6 +80,20 @@ func (d *delivery) isDue() bool {
 		}
 	}
 	return d.isOpen() && (d.job.group == "" || d.leadsGroup())
+}
+
+func (d *delivery) mayAwaitClaimOf(other *delivery) bool {
+	local, outage := other.process == d.process, !d.replica.storeLink.healthyFor(d.strayClaimLasts())
+	switch {
+	case !d.Guard.shared():
+		return local && other.doneAt == never
+	case local: // if the claim ended just as d began to wait, the guard takes it for another replica's
+		return other.doneAt == never || outage && other.doneAt >= d.arrivedAt
+	case outage: // d waits a lease from when it last saw the claim
+		return !d.past(other.doneAt + d.strayClaimLasts() + d.Lease)
+	default:
+		return !d.past(other.doneAt + d.strayClaimLasts())
+	}
 }
 
 func (d *delivery) leadsGroup() bool {

@@ -24,6 +24,8 @@ type settings struct {
 	Wrapped bool // in a user's type, which has only the methods of the interface
 	Lease   time.Duration
 
+	FullStore bool // while it refuses writes it still deletes, as Redis does
+
 	Workers, MaxUnsettled, MaxAttempts, Groups int
 	Timeout, HoldTimeout, Drain                time.Duration
 	Backoff                                    time.Duration // constant; 0 is the default
@@ -99,6 +101,7 @@ func (s *settings) drawGuard(d dice) {
 	switch {
 	case s.Guard.shared():
 		s.Lease = oneOf(d, 2*time.Second, 6*time.Second, 15*time.Second)
+		s.FullStore = d.percent(50)
 	case s.Guard == memoryGuard:
 		s.Lease = oneOf(d, time.Hour, 2*(s.LongestRun+selfSettleTimeout)+time.Second) // the least that WithLease advises
 	}

@@ -88,7 +88,11 @@ func (s storeClient) Complete(ctx context.Context, c idemstore.Claim, result []b
 }
 
 func (s storeClient) Release(ctx context.Context, c idemstore.Claim) error {
-	_, err := s.write(ctx, c.ID, func(old *claim) bool {
+	send := s.replica.storeLink.write
+	if s.FullStore {
+		send = s.replica.storeLink.read
+	}
+	_, err := s.change(ctx, send, c.ID, func(old *claim) bool {
 		if old != nil && old.Token == c.Token && !old.Done {
 			old.released = true
 			delete(s.cluster.claims, c.ID)
@@ -125,15 +129,19 @@ func (s storeClient) Lookup(ctx context.Context, id idemstore.ID) (idemstore.Rec
 	return record, record.Left > 0, nil
 }
 
-// write has the store do a step. That of a dead process seems to succeed, so that its retries end.
 func (s storeClient) write(ctx context.Context, id idemstore.ID, step func(old *claim) bool) (bool, error) {
+	return s.change(ctx, s.replica.storeLink.write, id, step)
+}
+
+// change has the store do a step. That of a dead process seems to succeed, so that its retries end.
+func (s storeClient) change(ctx context.Context, send func(context.Context, func()) error, id idemstore.ID, step func(old *claim) bool) (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.dead {
 		return true, nil
 	}
 	var ok bool
-	err := s.replica.storeLink.write(ctx, func() { ok = step(s.cluster.lookup(id)) })
+	err := send(ctx, func() { ok = step(s.cluster.lookup(id)) })
 	return ok && err == nil, err
 }
 
