@@ -148,9 +148,12 @@ func (t *task[D]) resumeFailures() bool {
 func (t *task[D]) backOff() action {
 	t.notice.end()
 	t.r.monitor().enter(&t.activity, phaseBackingOff)
-	start := time.Now()
-	t.wait(func(ctx context.Context) { backoff.Sleep(ctx, t.delay()-time.Since(t.failures.last)) })
+	start, over := time.Now(), false
+	t.wait(func(ctx context.Context) { over = backoff.Sleep(ctx, t.delay()-time.Since(t.failures.last)) })
 	t.failures.blame.add(time.Since(start))
+	if s := t.situation(); !over && s.pinned && !s.stopping && !s.lost {
+		return actBackOff // HoldTimeout has ended the wait, but no longer applies
+	}
 	t.r.monitor().enter(&t.activity, phaseWaiting)
 	return actAwaitTurn
 }

@@ -216,3 +216,53 @@ func TestAGuardDoesNotTakeItsUnreleasedClaimForAnothers(t *testing.T) {
 		require.NotContains(t, log.String(), "handled twice")
 	})
 }
+
+// slowRenewals is a store whose response to a renewal is late.
+type slowRenewals struct{ *Memory }
+
+func (s slowRenewals) Renew(ctx context.Context, c Claim, lease time.Duration) (bool, error) {
+	defer time.Sleep(400 * time.Millisecond)
+	return s.Memory.Renew(ctx, c, lease)
+}
+
+func TestARunningClaimAlwaysHasTwoThirdsOfItsLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := slowRenewals{NewMemory()}
+		guard := newTestGuard(t, store, WithLease(3*time.Second))
+		claim, _ := guard.TryBegin(t.Context(), order)
+		defer guard.Release(t.Context(), claim)
+		for range 100 {
+			time.Sleep(100 * time.Millisecond)
+			rec, _, err := store.Lookup(t.Context(), GuardID("billing", order))
+			require.NoError(t, err)
+			require.GreaterOrEqual(t, rec.Left, 2*time.Second)
+		}
+	})
+}
+
+// unrejectable is a payment without a place for dead letters.
+type unrejectable struct{ payment }
+
+func (unrejectable) Reject(context.Context, error) error { return errDown }
+
+func TestAnOutageOfTheStoreDoesNotShortenABackoff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, d, start := newSharedStore(), newPayment(), time.Now()
+		guard := newTestGuard(t, store)
+		d.counted = true // so it stays beyond HoldTimeout while the store is down
+		r := &idem.Receiver[unrejectable]{
+			Guard: guard, Logger: guard.Logger(), MaxAttempts: 1, HoldTimeout: time.Minute,
+			Backoff: func(int) time.Duration { return 2 * time.Minute },
+			Handle: func(context.Context, unrejectable) error {
+				if time.Now().Equal(start) {
+					return errDown
+				}
+				return nil
+			},
+		}
+		time.AfterFunc(time.Second, func() { store.cutFor(3 * time.Minute); handle(t, guard, order) })
+		assert.NoError(t, r.Receive(t.Context(), unrejectable{d}))
+		assert.Equal(t, 2*time.Minute, time.Since(start))
+		require.NoError(t, guard.Close(t.Context()))
+	})
+}

@@ -50,6 +50,7 @@ func (r *renewal) run() {
 			return
 		default:
 			expiry.Reset(time.Until(since.Add(r.ttl)))
+			pause -= time.Since(since) // the lease may have begun with the sending
 		}
 		select {
 		case <-time.After(pause):
