@@ -74,6 +74,28 @@ func TestARedrivenMessageRuns(t *testing.T) {
 	}
 }
 
+// firstDelivery says that it is no redelivery.
+type firstDelivery struct{ *delivery }
+
+func (firstDelivery) Redelivered() bool { return false }
+
+func TestAFirstDeliveryInheritsNoVerdict(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t)
+		r := &Receiver[Delivery]{Logger: s.Logger, MaxAttempts: 2, Handle: func(_ context.Context, d Delivery) error {
+			if redelivery, ok := d.(*delivery); ok {
+				redelivery.lose()
+				return errBroken
+			}
+			return nil
+		}}
+		for range 2 {
+			require.ErrorIs(t, r.Receive(t.Context(), s.delivery("a")), errLost)
+		}
+		require.NoError(t, r.Receive(t.Context(), firstDelivery{s.delivery("a")}))
+	})
+}
+
 // limited is a message that its broker dead-letters at the third requeue.
 type limited struct {
 	*message

@@ -38,6 +38,14 @@ type RedeliveryKeyer interface {
 	RedeliveryKey() string
 }
 
+// RedeliveryReporter is a [Delivery] whose broker tells a redelivery from a first delivery, such
+// as that of a redriven dead letter.
+type RedeliveryReporter interface {
+	// Redelivered reports whether the broker may have delivered this message before. If not, the
+	// Receiver never rejects it without a run.
+	Redelivered() bool
+}
+
 // LastReporter is a [Delivery] whose broker may drop a message that is requeued.
 type LastReporter interface {
 	// Last reports whether a requeue could lose the message. The Receiver then retries it in
@@ -74,8 +82,8 @@ type BrokerDeadLetterer interface {
 // Extender is a [Delivery] whose broker redelivers a message that isn't settled by a deadline.
 type Extender interface {
 	// Extend asks the broker for more time if that is due. It returns how long to wait before
-	// the next call, or 0 if there must be none. The Receiver calls it until the delivery is
-	// settled, or until one run has lasted longer than the guard's lease.
+	// the next call, or 0 if there must be none. The Receiver calls it when the delivery arrives,
+	// and then until it is settled, or until one run has lasted longer than the guard's lease.
 	//
 	// If Extend returns 0 and the delivery is lost, the delivery stops waiting. If it has a
 	// group, the context of its handler ends too.
@@ -121,6 +129,11 @@ type PostponeListener interface {
 type DoneListener interface {
 	// ReceiverDone is the Receiver's last call, whether or not the delivery is settled.
 	ReceiverDone()
+}
+
+func isFirstDelivery(d Delivery) bool {
+	r, ok := d.(RedeliveryReporter)
+	return ok && !r.Redelivered()
 }
 
 func isLast(d Delivery) bool {

@@ -138,7 +138,7 @@ func (t *task[D]) resumeFailures() bool {
 	earlier, found := t.r.history.Load(t.historyID())
 	if found {
 		t.failures = earlier
-		t.failures.rejected = earlier.rejectsWithoutRun(t.arrived)
+		t.failures.rejected = earlier.rejectsWithoutRun(t.arrived) && !isFirstDelivery(t.d)
 		t.r.monitor().setFailing(&t.activity, earlier.first)
 	}
 	return found

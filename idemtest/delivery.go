@@ -54,7 +54,8 @@ func TestDelivery[D idem.Delivery](t *testing.T, newBroker func(t testing.TB) Br
 		{"only one of many concurrent calls settles", true, (*deliveryCheck[D]).concurrent},
 		{"a message that the broker has taken back is lost", true, (*deliveryCheck[D]).lost},
 		{"calls through the broker's client are seen", can.Native != nil, (*deliveryCheck[D]).native},
-		{"Extend does nothing on a settled delivery", isExtender[D](), (*deliveryCheck[D]).extend},
+		{"Extend does nothing on a settled delivery", implements[D, idem.Extender](), (*deliveryCheck[D]).extend},
+		{"only a redelivery is reported as one", implements[D, idem.RedeliveryReporter](), (*deliveryCheck[D]).redelivered},
 	} {
 		if c.applies {
 			t.Run(c.name, func(t *testing.T) {
@@ -64,13 +65,10 @@ func TestDelivery[D idem.Delivery](t *testing.T, newBroker func(t testing.TB) Br
 	}
 }
 
-type extender interface {
-	Extend(ctx context.Context) time.Duration
-}
-
-func isExtender[D any]() bool {
+// implements reports whether D has the optional interface I.
+func implements[D, I any]() bool {
 	var d D
-	_, ok := any(d).(extender)
+	_, ok := any(d).(I)
 	return ok
 }
 
@@ -253,9 +251,22 @@ func (c *deliveryCheck[D]) native() {
 
 func (c *deliveryCheck[D]) extend() {
 	d := c.publish("a")
-	any(d).(extender).Extend(c.Context())
+	any(d).(idem.Extender).Extend(c.Context())
 	c.settle(d, idem.Ack)
-	any(d).(extender).Extend(c.Context())
+	any(d).(idem.Extender).Extend(c.Context())
 	c.broker.TakeBack(c)
 	c.nothing()
+}
+
+func (c *deliveryCheck[D]) redelivered() {
+	first := c.publish("a")
+	if idem.Delivery(first).(idem.RedeliveryReporter).Redelivered() {
+		c.Fatalf("Redelivered returns true for a first delivery")
+	}
+	c.settle(first, idem.Requeue)
+	second := c.next("a")
+	if !idem.Delivery(second).(idem.RedeliveryReporter).Redelivered() {
+		c.Fatalf("Redelivered returns false after a requeue")
+	}
+	c.settle(second, idem.Ack)
 }

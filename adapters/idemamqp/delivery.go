@@ -25,6 +25,7 @@ var (
 	_ idem.HeaderGetter       = (*Delivery)(nil)
 	_ idem.SystemNamer        = (*Delivery)(nil)
 	_ idem.Prefetcher         = (*Delivery)(nil)
+	_ idem.RedeliveryReporter = (*Delivery)(nil)
 	_ idem.LastReporter       = (*Delivery)(nil)
 	_ idem.DeadLetterer       = (*Delivery)(nil)
 	_ idem.BrokerDeadLetterer = (*Delivery)(nil)
@@ -140,6 +141,9 @@ func (d *Delivery) EndRun() {
 		d.session.credit.keep(&d.msg)
 	}
 }
+
+// Redelivered reports whether the message may have been delivered before.
+func (d *Delivery) Redelivered() bool { return d.msg.Redelivered }
 
 // HasDeadLetters reports whether Reject publishes to a dead-letter queue.
 func (d *Delivery) HasDeadLetters() bool {

@@ -40,6 +40,7 @@ var _ interface {
 	idem.LastReporter
 	idem.PostponeListener
 	idem.Prefetcher
+	idem.RedeliveryReporter
 	idem.SystemNamer
 } = (*Delivery)(nil)
 
@@ -170,6 +171,9 @@ func (d *Delivery) settle(ctx context.Context, o idem.Outcome, call func() error
 
 // Settled returns how the message was settled, also if the handler has done that itself.
 func (d *Delivery) Settled() idem.Outcome { return d.settlement.Outcome() }
+
+// Redelivered reports whether the message may have been delivered before.
+func (d *Delivery) Redelivered() bool { return d.meta.NumDelivered > 1 }
 
 // HasDeadLetters reports whether the options allow [Delivery.Reject].
 func (d *Delivery) HasDeadLetters() bool { return d.source.canReject() }

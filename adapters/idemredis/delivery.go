@@ -33,6 +33,7 @@ var _ interface {
 	idem.Extender
 	idem.HeaderGetter
 	idem.LastReporter
+	idem.RedeliveryReporter
 	idem.SystemNamer
 } = (*Delivery)(nil)
 
@@ -148,6 +149,9 @@ func (d *Delivery) settle(ctx context.Context, o idem.Outcome, call func(context
 
 // Settled returns how the delivery was settled.
 func (d *Delivery) Settled() idem.Outcome { return d.deadline.Outcome() }
+
+// Redelivered reports whether the message may have been delivered before.
+func (d *Delivery) Redelivered() bool { return d.count > 1 }
 
 // Lost reports whether another process may have claimed the entry.
 func (d *Delivery) Lost() bool { return !d.deleted.Load() && d.deadline.Lost() }

@@ -38,6 +38,7 @@ var _ interface {
 	idem.Extender
 	idem.Grouper
 	idem.HeaderGetter
+	idem.RedeliveryReporter
 	idem.SystemNamer
 	idem.WaitLimiter
 } = (*Delivery)(nil)
@@ -118,6 +119,9 @@ func (d *Delivery) BrokerDeadLetters() (enabled, onNextRequeue bool) {
 	enabled = limit > 0 && d.CountsDeliveries() // or an outage would keep the message beyond 12 hours
 	return enabled, enabled && int64(d.deliveries()) >= limit
 }
+
+// Redelivered reports whether the message may have been delivered before.
+func (d *Delivery) Redelivered() bool { return d.deliveries() > 1 }
 
 // Lost reports whether the visibility timeout is over: this message's, or in a FIFO queue that
 // of an unhandled message before it in its group.

@@ -20,12 +20,12 @@ func (d *delivery) checkReject() {
 	}
 }
 
-// checkInheritedRejection has the two cases in which an earlier delivery's verdict holds. The
-// Receiver can't tell a redrive from a redelivery, so they apply to both.
+// checkInheritedRejection has the two cases in which an earlier delivery's verdict holds. They
+// apply to a redriven message only where the broker can't rule out a redelivery.
 func (d *delivery) checkInheritedRejection() {
 	switch {
 	case d.rejects > 0: // checked at the first call
-	case d.job.hasID() && (d.followsFailedRejection() || d.runsEndDeliveries()):
+	case d.job.hasID() && plainDelivery{d}.Redelivered() && (d.followsFailedRejection() || d.runsEndDeliveries()):
 	case d.message.redriven:
 		d.fail(redriveRuns, "%v is rejected without a run", d)
 	default:

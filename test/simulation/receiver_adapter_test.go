@@ -63,6 +63,9 @@ func (d plainDelivery) model() *delivery                 { return d.delivery }
 func (d plainDelivery) Identity() (idem.Identity, error) { return d.job.id, nil }
 func (d plainDelivery) HasDeadLetters() bool             { return d.DeadLetterQueue }
 
+// Redelivered can't tell on a broker with partitions.
+func (d plainDelivery) Redelivered() bool { return d.number > 1 || d.Broker == partitionBroker }
+
 // System lets observe find the delivery that an event is about.
 func (d plainDelivery) System() string { return strconv.Itoa(d.index) }
 
