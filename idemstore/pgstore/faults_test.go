@@ -175,13 +175,7 @@ func TestCallerHangsUpAfterTheLastStatement(t *testing.T) {
 // TestCallerHangsUpDuringTheCommit: the commit doesn't end with the request.
 func TestCallerHangsUpDuringTheCommit(t *testing.T) {
 	a, proxy := proxied(t)
-	ctx, hangUp := context.WithCancel(t.Context())
-	proxy.Judge(func(m pgtest.Message) pgtest.Verdict {
-		if m.FromClient && m.Kind == 'P' && strings.Contains(string(m.Body), "commit") {
-			hangUp()
-		}
-		return pgtest.Pass
-	})
+	ctx := hangUpAtTheCommit(t, proxy)
 	rec, err := a.runIn(ctx, "k", a.pay)
 	require.NoError(t, err)
 	assert.Nil(t, rec)
@@ -194,13 +188,7 @@ func TestCallerHangsUpDuringTheCommit(t *testing.T) {
 func TestCallerHangsUpDuringACommitOfBegin(t *testing.T) {
 	a, proxy := proxied(t)
 	a.Runner = &idemstore.ClaimFirst{Store: New(a.admin, WithSchema(a.schema))}
-	ctx, hangUp := context.WithCancel(t.Context())
-	proxy.Judge(func(m pgtest.Message) pgtest.Verdict {
-		if m.FromClient && m.Kind == 'P' && strings.Contains(string(m.Body), "commit") {
-			hangUp()
-		}
-		return pgtest.Pass
-	})
+	ctx := hangUpAtTheCommit(t, proxy)
 	_, err := a.runIn(ctx, "k", func(ctx context.Context) ([]byte, error) {
 		tx, err := Begin(ctx, a.pool)
 		require.NoError(t, err)
@@ -211,4 +199,18 @@ func TestCallerHangsUpDuringACommitOfBegin(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, 1, a.payments())
 	a.again("k", "paid")
+}
+
+// hangUpAtTheCommit returns a context that ends while a COMMIT is on its way to the server.
+func hangUpAtTheCommit(t *testing.T, proxy *pgtest.Proxy) context.Context {
+	ctx, hangUp := context.WithCancel(context.Background())
+	t.Cleanup(func() { assert.Error(t, ctx.Err(), "the caller never hung up") })
+	proxy.Judge(func(m pgtest.Message) pgtest.Verdict {
+		if m.FromClient && (m.Kind == 'P' || m.Kind == 'Q') && strings.Contains(string(m.Body), "commit") {
+			hangUp()
+			time.Sleep(20 * time.Millisecond) // latency, or the response could outrun the hang-up
+		}
+		return pgtest.Pass
+	})
+	return ctx
 }
