@@ -150,3 +150,34 @@ func TestPoisonReachesTheBrokersDeadLetterQueue(t *testing.T) {
 		})
 	}
 }
+
+// counted is a delivery of a broker that dead-letters at its delivery limit, which is far off.
+type counted struct{ *delivery }
+
+func (counted) BrokerDeadLetters() (bool, bool) { return true, false }
+
+func TestAnOutageUsesNoDeliveryOfABrokerThatDeadLetters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, end := newScene(t), time.Now().Add(time.Hour)
+		r := &Receiver[counted]{Logger: s.Logger, Handle: func(context.Context, counted) error {
+			if time.Now().Before(end) {
+				return Transient(errBroken)
+			}
+			return nil
+		}}
+		require.NoError(t, r.Receive(t.Context(), counted{s.delivery("a")}))
+		require.Equal(t, "ack", s.String())
+	})
+}
+
+func TestADeliveryThatNeverRanUsesNoAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, errBroken)
+		s.MaxAttempts = 2
+		stopped, stop := context.WithCancel(t.Context())
+		stop()
+		require.ErrorIs(t, s.Receive(stopped, s.delivery("a")), context.Canceled)
+		require.NoError(t, s.Receive(t.Context(), s.delivery("a")))
+		require.Equal(t, "requeue, begin: Begun, run, run, complete, ack", s.String())
+	})
+}

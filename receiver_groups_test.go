@@ -195,10 +195,11 @@ func TestARevocableRunHasTheDeadlineOfReceive(t *testing.T) {
 // listening writes what the Receiver tells it into its diary. It refuses a third run.
 type listening struct{ *delivery }
 
-func (d listening) JoinedGroup(group string) { d.add("joined " + group) }
-func (d listening) BeginRun() bool           { d.add("begin"); return d.count("begin") < 3 }
-func (d listening) EndRun()                  { d.add("end") }
-func (d listening) ReceiverDone()            { d.add("done") }
+func (d listening) JoinedGroup(group string)  { d.add("joined " + group) }
+func (d listening) BeginRun() bool            { d.add("begin"); return d.count("begin") < 3 }
+func (d listening) EndRun()                   { d.add("end") }
+func (d listening) Postponed(context.Context) { d.add("postponed") }
+func (d listening) ReceiverDone()             { d.add("done") }
 
 func TestListenersLearnOfTheGroupAndOfEachRun(t *testing.T) {
 	for failures, want := range map[int]string{
@@ -221,4 +222,28 @@ func TestListenersLearnOfTheGroupAndOfEachRun(t *testing.T) {
 			require.Equal(t, want, q.deliveries[0].String())
 		})
 	}
+}
+
+func TestAListenerLearnsOfPostponeBeforeTheAck(t *testing.T) {
+	s := newScene(t)
+	r := &Receiver[listening]{Handle: func(context.Context, listening) error { return WithOutcome(nil, Postpone) }}
+	require.NoError(t, r.Receive(t.Context(), listening{s.delivery("a")}))
+	require.Equal(t, "begin, postponed, ack, end, done", s.String())
+}
+
+func TestAMessageThatWaitsForItsGroupHasNoClaim(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, handled := newScene(t), new(diary)
+		all := s.messages("slow", "x", "x")
+		all[0].group, all[1].group, all[2].group = "a", "a", "b"
+		s.Handle = func(_ context.Context, d *delivery) error {
+			if d.id.ID == "slow" {
+				time.Sleep(time.Second)
+			}
+			handled.add(d.id.ID + " in " + d.group)
+			return nil
+		}
+		require.NoError(t, s.Consume(t.Context(), 3, (&queue{deliveries: all}).next))
+		require.Equal(t, "x in b, slow in a", handled.String())
+	})
 }

@@ -188,3 +188,27 @@ func TestOutboxKeepsUpWithABusyWriterOnSQLite(t *testing.T) {
 	}
 	require.Greater(t, published.count("a"), messages*2/3)
 }
+
+func TestOutboxDeleteSkipsALockedRow(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, d database) {
+		if d.name == "SQLite" {
+			t.Skip("a writer locks the whole database")
+		}
+		ctx, db := t.Context(), d.open(t)
+		outbox := migratedOutbox(t, db, d.dialect)
+		commitMessages(t, db, outbox, keyed("a1 b1")...)
+		heads := fetch(t, outbox, idemoutbox.Scan{Limit: 10, MaxBytes: 1000}).Records
+
+		operator, err := db.BeginTx(ctx, nil)
+		require.NoError(t, err)
+		defer operator.Rollback()
+		_, err = operator.ExecContext(ctx, fmt.Sprint("UPDATE idem_outbox SET topic = 'fixed' WHERE seq = ", heads[0].Seq))
+		require.NoError(t, err)
+
+		var locked *idemoutbox.LockedError
+		require.ErrorAs(t, outbox.Delete(ctx, []int64{heads[0].Seq, heads[1].Seq}), &locked)
+		require.Equal(t, []int64{heads[0].Seq}, locked.Seqs)
+		awaitBacklog(t, outbox, 1, 0)
+	})
+}
