@@ -59,12 +59,15 @@ func (b *batch) publish(ctx context.Context) (flowing Focus) {
 	return flowing
 }
 
-// splitIntoWaves puts the nth record of each lane in the nth wave.
+// splitIntoWaves puts the nth record of each lane in the nth wave. A run ends at a gap.
 func splitIntoWaves(records []Record) (waves [][]*Record) {
 	seen := make(map[lane]int, len(records))
 	for i := range records {
 		rec := &records[i]
 		n := seen[laneOf(rec)]
+		if rec.Position > n {
+			continue
+		}
 		seen[laneOf(rec)]++
 		if n == len(waves) {
 			waves = append(waves, nil)

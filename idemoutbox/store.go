@@ -77,6 +77,9 @@ type Record struct {
 	Corrupt   error // why the row can't be decoded, as after a wrong edit. The relay parks it
 	// Stamp tells the row from others that have had its Seq. Only the Store reads it; see [Fetched].
 	Stamp int64
+	// Position counts the records of its key that the Store has put before it in the page. If a
+	// wrapper withholds one of those, the relay leaves this one for later too.
+	Position int
 }
 
 // Scan selects a [Page]. A scan visits every key once, so a long queue behind one key costs
@@ -105,7 +108,7 @@ type Focus struct {
 
 // Page is a part of a scan. It may be empty although the scan goes on.
 type Page struct {
-	Records []Record // by rising Seq; at most one of a key, except for the runs of a Focus
+	Records []Record // by rising Seq; at most one of a key, except that a Focus allows runs
 	Next    int64    // 0 at the end of the scan
 }
 

@@ -22,6 +22,13 @@ const (
 		WHERE {in seqs} AND ` + isDue + ` AND CASE state WHEN 'retrying' THEN 1 END = 1`
 )
 
+// newestLanes selects the unblocked lanes among the table's last @limit rows. It filters after the
+// limit, so that it never reads through the backlog of another outbox.
+const newestLanes = `SELECT lane FROM (
+		SELECT DISTINCT lane FROM (SELECT outbox, lane FROM {idem_outbox} {by seq} ORDER BY seq DESC LIMIT @limit) newest
+		WHERE outbox = @outbox
+	) head WHERE ` + isBlocked + ` = 0 AND {replan}`
+
 // maxRuns is the number of keys from which one message of each makes a large enough batch.
 const maxRuns = 250
 
@@ -37,7 +44,18 @@ func (t *Table) Fetch(ctx context.Context, scan idemoutbox.Scan) (idemoutbox.Pag
 	}
 	records, err := t.load(ctx, slices.Collect(maps.Keys(p.chosen)))
 	records = slices.DeleteFunc(records, func(rec idemoutbox.Record) bool { return rec.Stamp != p.chosen[rec.Seq] })
+	setPositions(records)
 	return idemoutbox.Page{Records: records, Next: p.next}, err
+}
+
+func setPositions(records []idemoutbox.Record) {
+	seen := make(map[string]int, len(records))
+	for i := range records {
+		if rec := &records[i]; rec.Key != "" {
+			rec.Position = seen[rec.Key]
+			seen[rec.Key]++
+		}
+	}
 }
 
 // chooseNew takes the heads of the next lanes, and divides the room that is left among the runs.
@@ -58,7 +76,24 @@ func (t *Table) chooseNew(ctx context.Context, p *page) error {
 		return nil
 	}
 
-	lanes, depth := p.planRuns()
+	var lanes []int64
+	if p.next != 0 && slices.ContainsFunc(heads, func(c candidate) bool { return c.blocked != 0 }) {
+		// With runs between its steps, a scan of many blocked lanes takes too long for a key that
+		// was idle. Such keys get runs too, and leave most of the page to the others.
+		lanes, err = query(ctx, t, "fetch", newestLanes, params{"limit": min(p.Limit/4, maxRuns)}, scanValue[int64])
+		if err != nil {
+			return err
+		}
+	}
+	for _, key := range p.Focus.Keys {
+		lanes = append(lanes, laneOf(key))
+	}
+	slices.Sort(lanes)
+	return t.chooseRuns(ctx, p, slices.Compact(lanes))
+}
+
+func (t *Table) chooseRuns(ctx context.Context, p *page, wanted []int64) error {
+	lanes, depth := p.planRuns(wanted)
 	if depth < 2 {
 		return nil
 	}

@@ -51,11 +51,10 @@ func (p *page) addHeads(heads []candidate, limit int) {
 	}
 }
 
-// planRuns returns the lanes of the focus that may have messages, and the depth that fits them all.
-func (p *page) planRuns() (lanes []int64, depth int) {
+// planRuns returns the wanted lanes that may have messages, and the depth that fits them all.
+func (p *page) planRuns(wanted []int64) (lanes []int64, depth int) {
 	room := p.Limit - len(p.chosen)
-	for _, key := range p.Focus.Keys {
-		lane := laneOf(key)
+	for _, lane := range wanted {
 		scanned := lane > p.After && (p.next == 0 || lane <= p.next)
 		if p.lanes[lane] {
 			room++ // its head is part of its run

@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"slices"
@@ -126,5 +127,63 @@ func TestOutboxAddsRecentFailuresToEachPage(t *testing.T) {
 			others, scan.After = append(others, strings.Fields(rest)...), page.Next
 		}
 		require.ElementsMatch(t, []string{"a1", "b1", "c1", "d1"}, others)
+	})
+}
+
+// withholding is a wrapper that delays the message a2. It ends the test at its fifth page.
+type withholding struct {
+	idemoutbox.Store
+	pages int
+	stop  func()
+}
+
+func (w *withholding) Fetch(ctx context.Context, scan idemoutbox.Scan) (idemoutbox.Page, error) {
+	page, err := w.Store.Fetch(ctx, scan)
+	if len(page.Records) > 0 {
+		if w.pages++; w.pages == 5 {
+			w.stop()
+		}
+	}
+	page.Records = slices.DeleteFunc(page.Records, func(rec idemoutbox.Record) bool { return rec.ID == "a2" })
+	return page, err
+}
+
+func TestOutboxKeyWaitsForAMessageThatAWrapperWithholds(t *testing.T) {
+	t.Parallel()
+	db := openSQLite(t)
+	outbox := migratedOutbox(t, db, SQLite)
+	commitMessages(t, db, outbox, keyed("a1 a2 a3 a4")...)
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	var published []idemoutbox.Message
+	publish := func(_ context.Context, msgs []idemoutbox.Message) []error {
+		published = append(published, msgs...)
+		return make([]error, len(msgs))
+	}
+	relay := &idemoutbox.Relay{Store: &withholding{Store: outbox, stop: stop}, Publisher: idemoutbox.PublisherFunc(publish), PollInterval: 10 * time.Millisecond}
+	require.NoError(t, relay.Run(ctx))
+	require.Len(t, published, 1)
+	require.Equal(t, "a1", published[0].ID)
+}
+
+func TestOutboxNewKeyDoesNotWaitForAScanOfBlockedOnes(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, d database) {
+		db := d.open(t)
+		outbox := migratedOutbox(t, db, d.dialect)
+		blocked := keyed("p1")
+		for i := range 100 {
+			blocked = append(blocked, idemoutbox.Message{Topic: "t", Key: fmt.Sprint(i)})
+		}
+		commitMessages(t, db, outbox, slices.Repeat(blocked, 2)...)
+		fail(t, outbox, idemoutbox.Failure{Attempts: 1, Park: true}, fetch(t, outbox, idemoutbox.Scan{Limit: 1000, MaxBytes: 1 << 20}).Records...)
+		commitMessages(t, db, outbox, keyed("n1 a1 a2 a3 a4 a5 p3 n2")...)
+
+		scan := idemoutbox.Scan{Limit: 20, MaxBytes: 1000, Focus: &idemoutbox.Focus{Keys: []string{"a"}, Depth: 2}}
+		for range 5 {
+			page := fetch(t, outbox, scan)
+			require.Equal(t, "n1 a1 a2 n2", idsOf(page))
+			scan.After = page.Next
+		}
 	})
 }
