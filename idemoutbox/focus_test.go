@@ -105,3 +105,19 @@ func TestRecentFailuresAreBoundedForEachTopic(t *testing.T) {
 	}
 	require.Equal(t, slices.Repeat([]int64{3}, maxRecent), recent.seqs())
 }
+
+func TestAKeyGoesOnAfterItsRetryWhereverTheScanStands(t *testing.T) {
+	simulate(t, func(t *testing.T, h *harness) {
+		h.heedsFocus = true
+		h.enqueue(strings.Split("abcdefghijklmnopqrstuvwxyz", "")...)
+		for _, r := range h.rows {
+			r.Attempts, r.parked = 1, r.ID != "a"
+		}
+		h.enqueue("a2")
+		h.start(Relay{BatchSize: 1, Store: faultyStore{h, func(context.Context, string) error {
+			time.Sleep(100 * time.Millisecond)
+			return nil
+		}}})
+		require.Equal(t, "a a2", h.after(time.Second))
+	})
+}

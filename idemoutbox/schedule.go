@@ -5,6 +5,7 @@ package idemoutbox
 // names a Focus that every page serves: the keys that are flowing, or the latest failures.
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync/atomic"
@@ -26,13 +27,7 @@ const (
 func (r *relayRun) relayNew(ctx context.Context) {
 	delay := r.PollInterval
 	for ctx.Err() == nil {
-		idle := r.fresh.atStart()
-		for more := true; more && ctx.Err() == nil; more = !r.fresh.atStart() {
-			if r.fresh.relayPage(ctx, r.fresh.flowing.Swap(nil)) != empty {
-				idle = false
-			}
-		}
-		if !idle {
+		if idle := r.scanNew(ctx); !idle {
 			delay = r.PollInterval
 			continue
 		}
@@ -44,6 +39,30 @@ func (r *relayRun) relayNew(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
+}
+
+// scanNew relays pages up to the end of the scan. It is idle if it has seen all keys and found nothing.
+func (r *relayRun) scanNew(ctx context.Context) (idle bool) {
+	idle = r.fresh.atStart()
+	for {
+		if r.fresh.relayPage(ctx, r.takeFlowing()) != empty {
+			idle = false
+		}
+		if r.fresh.atStart() || ctx.Err() != nil {
+			return idle
+		}
+	}
+}
+
+// takeFlowing returns the keys that have just moved in either loop, or nil.
+func (r *relayRun) takeFlowing() *Focus {
+	fresh, retried := r.fresh.flowing.Swap(nil), r.retries.flowing.Swap(nil)
+	if fresh == nil || retried == nil {
+		return cmp.Or(fresh, retried)
+	}
+	keys := slices.Concat(fresh.Keys, retried.Keys)
+	slices.Sort(keys)
+	return &Focus{Keys: slices.Compact(keys), Depth: max(fresh.Depth, retried.Depth)}
 }
 
 // relayRetries publishes failed messages when their backoff is over, until ctx ends.
