@@ -150,7 +150,7 @@ func TestOutboxDeletesByPrimaryKeyAfterAVacuum(t *testing.T) {
 
 	var name, plan string
 	require.NoError(t, store.pool.QueryRow(ctx, "SELECT name FROM pg_prepared_statements WHERE statement LIKE 'DELETE%'").Scan(&name))
-	require.NoError(t, store.pool.QueryRow(ctx, "EXPLAIN (FORMAT YAML) EXECUTE "+name+" ('{1,2}', 'o', 'o')").Scan(&plan))
+	require.NoError(t, store.pool.QueryRow(ctx, "EXPLAIN (FORMAT YAML) EXECUTE "+name+" ('{1,2}', 'o')").Scan(&plan))
 	require.NotContains(t, plan, "idem_outbox_lanes")
 	require.NotContains(t, plan, "Seq Scan")
 	require.Contains(t, plan, "idem_outbox_pkey")

@@ -103,10 +103,14 @@ var placeholder = regexp.MustCompile(`@\w+|\{idem_\w+\}`)
 // bind turns text into the dialect's SQL and its arguments. Table names are filled in by
 // the same pass as parameters, so nothing in a schema's name is taken for one.
 func (t *Table) bind(text string, p params) (sql string, args []any) {
+	numbered := map[string]string{} // so that PostgreSQL gets each value once
 	sql = placeholder.ReplaceAllStringFunc(t.dialect.macros.Replace(text), func(match string) string {
 		name, isParam := strings.CutPrefix(match, "@")
 		if !isParam {
 			return t.qualify(strings.Trim(match, "{}"))
+		}
+		if earlier, ok := numbered[name]; ok {
+			return earlier
 		}
 		value := p[name]
 		if name == "outbox" {
@@ -119,7 +123,11 @@ func (t *Table) bind(text string, p params) (sql string, args []any) {
 			value = "{" + joinInts(seqs) + "}" // PostgreSQL's text of an array
 		}
 		args = append(args, value)
-		return t.dialect.placeholder(len(args))
+		mark := t.dialect.placeholder(len(args))
+		if t.dialect == PostgreSQL {
+			numbered[name] = mark
+		}
+		return mark
 	})
 	return sql, args
 }
