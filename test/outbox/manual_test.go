@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"errors"
+	"strconv"
 	"testing"
 	"time"
 
@@ -37,14 +38,15 @@ func serve(ctx context.Context, databaseURL, amqpURL, orders, billed string) err
 		return err
 	}
 
+	customer := func(d *idemamqp.Delivery) string { return d.Header("customer") }
 	handle := idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", func(ctx context.Context, d *idemamqp.Delivery) error {
 		tx, _ := pgstore.Tx(ctx, pool)
 		if err := writeBill(ctx, tx, d.Msg().Body); err != nil {
 			return err
 		}
-		return outbox.Enqueue(ctx, tx, idemoutbox.Message{Topic: billed, Key: d.Header("customer"), Body: d.Msg().Body})
+		return outbox.Enqueue(ctx, tx, idemoutbox.Message{Topic: billed, Key: customer(d), Body: d.Msg().Body})
 	})
-	receiver := &idemamqp.Receiver{Handle: handle, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
+	receiver := &idemamqp.Receiver{Handle: handle, Group: customer, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 
 	dial := func() (*amqp.Connection, error) { return amqp.Dial(amqpURL) }
 	publisher := idemamqp.NewPublisher(dial, "")
@@ -91,7 +93,7 @@ func TestTheManualsWiring(t *testing.T) {
 	await(t, "each order is billed once, or dead-lettered", func() bool { return billed.ready() == 20 && orders.deadLetters() == 1 })
 
 	for i := range workers {
-		orders.send(100+i, "slow")
+		orders.sendFor(strconv.Itoa(i), 100+i, "slow")
 		<-slowBegun
 		t.Cleanup(func() { slowMayEnd <- struct{}{} })
 	}
@@ -102,4 +104,21 @@ func TestTheManualsWiring(t *testing.T) {
 		return pgstore.NewOutbox(pool, "billing").Enqueue(ctx, tx, idemoutbox.Message{Topic: billed.name})
 	}))
 	await(t, "the relay publishes while all workers are busy", func() bool { return billed.ready() == 21 })
+}
+
+func TestTheManualsWiringKeepsACustomersOrder(t *testing.T) {
+	t.Parallel()
+	databaseURL, orders, billed := newDatabase(t), newQueue(t), newQueue(t)
+	background(t, func(ctx context.Context) error { return serve(ctx, databaseURL, amqpURL, orders.name, billed.name) })
+
+	const count = 40
+	for i := range count {
+		orders.sendFor("c1", i, strconv.Itoa(i))
+	}
+	await(t, "each order is billed", func() bool { return billed.ready() >= count })
+	for i := range count {
+		event, _, err := billed.channel.Get(billed.name, true)
+		require.NoError(t, err)
+		require.Equal(t, strconv.Itoa(i), string(event.Body))
+	}
 }

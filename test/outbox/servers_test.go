@@ -73,8 +73,10 @@ func newQueue(t *testing.T) *queue {
 }
 
 // send publishes an order of one of five customers.
-func (q *queue) send(order int, body string) {
-	msg := amqp.Publishing{MessageId: fmt.Sprint(order), Headers: amqp.Table{"customer": fmt.Sprint(order % 5)}, Body: []byte(body)}
+func (q *queue) send(order int, body string) { q.sendFor(fmt.Sprint(order%5), order, body) }
+
+func (q *queue) sendFor(customer string, order int, body string) {
+	msg := amqp.Publishing{MessageId: fmt.Sprint(order), Headers: amqp.Table{"customer": customer}, Body: []byte(body)}
 	assert.NoError(q.t, q.channel.Publish("", q.name, false, false, msg))
 }
 
