@@ -13,6 +13,10 @@ import (
 // risk of losing a dead letter. The error names the cause. Repeating the call doesn't help.
 var ErrRefused = errors.New("refused")
 
+// ErrNotFound is wrapped by the error of a redrive that has found no dead letter for some of
+// [Filter.IDs]. The error names them. The dead letters of the other ids have been moved.
+var ErrNotFound = errors.New("no such dead letter")
+
 // Queue is a queue, topic or stream of dead letters. It is safe for concurrent use. Test an
 // implementation with idemtest.TestDeadLetters.
 //
@@ -25,7 +29,8 @@ type Queue interface {
 
 	// Redrive moves the dead letters that the filter selects to where they run again, and returns
 	// how many it has moved, also with an error. Unless progress is nil, Redrive calls it for each
-	// of them after the move, one call at a time.
+	// of them after the move, one call at a time. An id that selects nothing is an error that wraps
+	// [ErrNotFound], unless the filter's Limit was reached.
 	//
 	// A dead letter is removed only after the broker has confirmed the new message. So a failure
 	// loses nothing, but may leave a message in both places.

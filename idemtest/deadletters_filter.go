@@ -60,7 +60,8 @@ func (c *deadLetterCheck[D]) limitedRedrive() {
 func (c *deadLetterCheck[D]) selectiveRedrive() {
 	g, bodies := c.join(c.setup.Run), numbered("m", 3)
 	c.deadLetter(g, bodies...)
-	filter, middle := idemdlq.Filter{IDs: []string{"unknown"}}, []string(nil)
+	unknown := idemdlq.Filter{IDs: []string{"unknown"}}
+	filter, middle := unknown, []string(nil)
 	if !c.setup.RefusesList {
 		letter := c.list(idemdlq.Filter{}, len(bodies))[1]
 		filter, middle = idemdlq.Filter{IDs: []string{letter.ID}, Origin: letter.Origin}, []string{string(letter.Body)}
@@ -74,7 +75,13 @@ func (c *deadLetterCheck[D]) selectiveRedrive() {
 	} else {
 		c.redrive(idemdlq.Filter{Origin: "elsewhere"}, 0)
 		c.awaitCount(len(bodies))
-		c.redrive(filter, len(middle))
+		if moved, err := c.setup.Queue.Redrive(c.Context(), unknown, nil); moved != 0 || !errors.Is(err, idemdlq.ErrNotFound) {
+			c.Fatalf("Redrive with %+v returned %d, %v; want 0 and ErrNotFound", unknown, moved, err)
+		}
+		c.awaitCount(len(bodies))
+		if middle != nil {
+			c.redrive(filter, len(middle))
+		}
 		c.handledOnly(g, middle...)
 		c.awaitCount(len(bodies) - len(middle))
 	}

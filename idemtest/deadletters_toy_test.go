@@ -1,6 +1,7 @@
 package idemtest
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/adapter"
 )
 
 // letterFaults are the ways in which a toyTopic breaks the rules.
@@ -197,6 +199,7 @@ func (q toyQueue) List(_ context.Context, filter idemdlq.Filter) iter.Seq2[idemd
 }
 
 func (q toyQueue) Redrive(_ context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (int, error) {
+	progress, notFound := adapter.TrackIDs(filter, progress)
 	letters, err := q.selected(filter)
 	if q.overlaps {
 		q.moving.Done()
@@ -206,11 +209,11 @@ func (q toyQueue) Redrive(_ context.Context, filter idemdlq.Filter, progress fun
 		if err := q.move(l); err != nil {
 			return moved, err
 		}
-		if progress != nil && !q.noProgress {
+		if !q.noProgress {
 			progress(l)
 		}
 	}
-	return len(letters), err
+	return len(letters), cmp.Or(err, notFound())
 }
 
 func (q toyQueue) move(l idemdlq.Letter) error {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/adapter"
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
@@ -89,11 +90,12 @@ func (q *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progre
 	if err := checkQueuePair(q.to, q.from); err != nil {
 		return 0, fmt.Errorf("%w: idemamqp.Redrive: %w", idem.ErrInvalidOption, err)
 	}
+	progress, notFound := adapter.TrackIDs(filter, progress)
 	r := &redrive{DeadLetters: q, progress: progress}
 	if err := r.run(ctx, filter); err != nil {
 		return r.moved, fmt.Errorf("idemamqp: redriving %q to %q: %w", q.from, q.to, err)
 	}
-	return r.moved, nil
+	return r.moved, notFound()
 }
 
 // Redrive moves all dead letters of the queue from to the queue to, and returns how many it has

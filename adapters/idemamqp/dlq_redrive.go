@@ -110,9 +110,7 @@ func (r *redrive) moveTaken(ctx context.Context) (failure error) {
 			continue
 		}
 		r.moved++
-		if r.progress != nil {
-			r.progress(letter.Letter)
-		}
+		r.progress(letter.Letter)
 	}
 	return failure
 }

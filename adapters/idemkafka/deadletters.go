@@ -1,6 +1,7 @@
 package idemkafka
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -63,19 +64,21 @@ func (q *DeadLetters) List(ctx context.Context, filter idemdlq.Filter) iter.Seq2
 // isn't selected, Redrive moves nothing and returns [idemdlq.ErrRefused]; see [DeadLetters.Copy]. It
 // does the same for a compacted topic, and without the permission to delete.
 func (q *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
+	progress, notFound := adapter.TrackIDs(filter, progress)
 	r := q.newRedrive(filter, progress)
 	defer r.originals.close()
 	err = q.withSnapshot(ctx, "Redrive", filter, func(s *snapshot) error { return r.moveAll(ctx, s) })
-	return r.written, err
+	return r.written, cmp.Or(err, notFound())
 }
 
 // Copy is like Redrive but deletes nothing, so it takes any filter. A later Redrive sends the same
 // messages again, and they run again if their consumer no longer remembers their ids.
 func (q *DeadLetters) Copy(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (copied int, err error) {
+	progress, notFound := adapter.TrackIDs(filter, progress)
 	r := q.newRedrive(filter, progress)
 	defer r.originals.close()
 	err = q.withSnapshot(ctx, "Copy", filter, func(s *snapshot) error { return r.copyAll(ctx, s) })
-	return r.written, err
+	return r.written, cmp.Or(err, notFound())
 }
 
 func (q *DeadLetters) withSnapshot(ctx context.Context, method string, filter idemdlq.Filter, use func(*snapshot) error) error {

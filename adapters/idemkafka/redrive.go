@@ -149,9 +149,7 @@ func (r *redrive) write(ctx context.Context, client *soloClient, letter *kgo.Rec
 			"topic", to, "origin", text, "hint", "groups that identify it by its offset handle it again")
 	}
 	r.written++
-	if r.progress != nil {
-		r.progress(newLetter(letter))
-	}
+	r.progress(newLetter(letter))
 	return nil
 }
 

@@ -142,6 +142,11 @@ func TestASelectionIsMovedOnlyFromTheStartsOfPartitions(t *testing.T) {
 	copied, err := letters.Copy(t.Context(), middle, nil)
 	require.NoError(t, err)
 	assert.Equal(t, 2, copied)
+	unknown := idemdlq.Filter{IDs: []string{"unknown"}}
+	_, err = letters.Redrive(t.Context(), unknown, nil)
+	require.ErrorIs(t, err, idemdlq.ErrNotFound)
+	_, err = letters.Copy(t.Context(), unknown, nil)
+	require.ErrorIs(t, err, idemdlq.ErrNotFound)
 
 	for _, filter := range []idemdlq.Filter{{Origin: "elsewhere"}, {IDs: []string{"0@0", "1@0"}}, {Limit: 3}} {
 		_, err := letters.Redrive(t.Context(), filter, nil)

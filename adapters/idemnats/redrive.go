@@ -34,11 +34,12 @@ func Redrive(ctx context.Context, js jetstream.JetStream, prefix string) (moved 
 // reversed, a subject mapping takes the message past its consumer, or the user may not read the
 // consumed stream to find that out.
 func (l *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
+	progress, notFound := adapter.TrackIDs(filter, progress)
 	moved, err = l.redrive(clientTimeouts{ctx}, filter, progress)
 	if err != nil {
 		return moved, l.wrapError("redrive", err)
 	}
-	return moved, nil
+	return moved, notFound()
 }
 
 func (l *DeadLetters) redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, _ error) {
@@ -59,9 +60,7 @@ func (l *DeadLetters) redrive(ctx context.Context, filter idemdlq.Filter, progre
 			continue // a concurrent redrive counts it
 		}
 		moved++
-		if progress != nil {
-			progress(c.letter)
-		}
+		progress(c.letter)
 	}
 	return moved, c.err
 }

@@ -30,11 +30,12 @@ func Redrive(ctx context.Context, client redis.UniversalClient, from, to string)
 // for streams in different slots, those are two calls. A failure between them, or a second redrive at
 // the same time, then adds a duplicate with the same id.
 func (l *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
+	progress, notFound := adapter.TrackIDs(filter, progress)
 	r := &redrive{DeadLetters: l}
 	if err := r.run(ctx, filter, progress); err != nil {
 		return r.moved, fmt.Errorf("idemredis: redrive from %q to %q: %w", l.from, l.to, err)
 	}
-	return r.moved, nil
+	return r.moved, notFound()
 }
 
 // redrive is one call of Redrive.
@@ -55,9 +56,7 @@ func (r *redrive) run(ctx context.Context, filter idemdlq.Filter, progress func(
 		}
 		if moved {
 			r.moved++
-			if progress != nil {
-				progress(letter)
-			}
+			progress(letter)
 		}
 		return !filter.LimitReached(r.moved), nil
 	})

@@ -38,11 +38,12 @@ func (l *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progre
 	if err := l.validate(filter); err != nil {
 		return 0, fmt.Errorf("idemsqs: Redrive: %w", err)
 	}
+	progress, notFound := adapter.TrackIDs(filter, progress)
 	r := &redrive{scan: l.newScan(filter), toURL: l.toURL, progress: progress, stuck: make(map[string]bool)}
 	if err := r.run(ctx); err != nil {
 		return r.moved, fmt.Errorf("idemsqs: Redrive from %s to %s: %w", path.Base(l.fromURL), path.Base(l.toURL), err)
 	}
-	return r.moved, nil
+	return r.moved, notFound()
 }
 
 // redrive is one call of Redrive.
@@ -122,9 +123,7 @@ func (r *redrive) record(s *sequence) error {
 	for _, msg := range s.msgs[:s.moved] {
 		r.scan.deleted(msg)
 		r.moved++
-		if r.progress != nil {
-			r.progress(newLetter(msg))
-		}
+		r.progress(newLetter(msg))
 	}
 	if isBadMessage(s.err) {
 		r.refusal, r.stuck[s.key] = cmp.Or(r.refusal, s.err), true
