@@ -92,7 +92,12 @@ func ExampleStore_First() {
 // A consumer that inserts in batches records all ids in one statement.
 func ExampleStore_FirstBatch() {
 	ctx := context.Background()
-	var db *sql.DB // of your service
+	db, err := sql.Open("sqlite", ":memory:") // with a driver such as modernc.org/sqlite
+	if err != nil {
+		panic(err)
+	}
+	defer db.Close()
+	db.SetMaxOpenConns(1)
 	store := sqlstore.New(db, sqlstore.SQLite)
 	if err := store.Migrate(ctx); err != nil {
 		panic(err)

@@ -13,7 +13,12 @@ import (
 func ExampleNewOutbox() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	var db *sql.DB // of your service
+	db, err := sql.Open("sqlite", ":memory:") // with a driver such as modernc.org/sqlite
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+	db.SetMaxOpenConns(1)
 
 	outbox := sqlstore.NewOutbox(db, sqlstore.SQLite, "billing")
 	if err := outbox.Migrate(ctx); err != nil {
