@@ -54,7 +54,7 @@ func (f *freeRetries) classify(d idem.Delivery, claim ID, run handlerRun, err er
 				"so check the server's idle timeout and the driver's read timeout: %w", n, run.took.Round(time.Millisecond), err)
 		}
 		return idem.Transient(err)
-	case (blocked || sqlerr.IsConflict(err)) && !errors.Is(err, ErrKept):
+	case (blocked || sqlerr.IsConflict(err) || sqlerr.IsLockTimeout(err)) && !errors.Is(err, ErrKept):
 		if n := f.add(keyOf(d, claim), failureCounts{conflicts: 1}).conflicts; n > freeConflicts {
 			return fmt.Errorf("idemstore: %d runs of the message have conflicted with other transactions: %w", n, err)
 		}

@@ -40,8 +40,8 @@ func MessageID(consumer string, id idem.Identity) ID {
 //
 // A message that is running elsewhere, or whose claim can't be written, is retried without using up
 // MaxAttempts. So are the first two runs of a message that lose their connection, and the first 100
-// that end in a serialization failure, a deadlock or a timeout of Enqueue, unless the handler has
-// outlasted its context.
+// that end in a serialization failure, a deadlock, a lock timeout or a timeout of Enqueue, unless
+// the handler has outlasted its context.
 //
 // The consumer's name is part of each claim, so keep it. Claims and window are those of the
 // store's First: a service can switch between the two.

@@ -15,6 +15,9 @@ import (
 // transaction has just recorded it, First waits until that one ends. Above READ COMMITTED the
 // server may refuse that with a serialization failure: let the message come again.
 //
+// That wait lasts as long as the other's work, so [WithCallTimeout] doesn't apply: give ctx a
+// deadline.
+//
 // Commit tx together with the message's work: both are there, or neither is. If First
 // reports false, the message was handled before, and there is nothing left to do but to
 // acknowledge it. A message without an ID is always new.

@@ -13,6 +13,7 @@ import (
 var _ idemstore.Inspector = (*Store)(nil)
 
 // ListUnfinished implements [idemstore.Inspector]. It may read the whole table, and locks no row.
+// [WithCallTimeout] doesn't apply, since a large table takes long: give ctx a deadline.
 func (s *Store) ListUnfinished(ctx context.Context, cursor string, limit int) (idemstore.Page, error) {
 	after, err := paging.Parse(cursor, limit)
 	if err != nil {

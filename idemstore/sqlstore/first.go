@@ -14,6 +14,9 @@ import (
 // First records a message in tx and reports whether it is new to that consumer. If another
 // transaction has just recorded it, First waits until that one ends.
 //
+// That wait lasts as long as the other's work, so [WithCallTimeout] doesn't apply: give ctx a
+// deadline. First never abandons a statement in tx, even if the driver ignores ctx.
+//
 // Commit tx together with the message's work: both are there, or neither is. If First
 // reports false, the message was handled before, and there is nothing left to do but to
 // acknowledge it. After an error, such as a deadlock, roll back and have the message

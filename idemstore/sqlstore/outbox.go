@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 	"github.com/idem-go/idem/idemstore/internal/sqloutbox"
 )
 
@@ -75,10 +76,13 @@ func (o *Outbox) Enqueue(ctx context.Context, tx Tx, msgs ...idemoutbox.Message)
 	if tx == nil || tx == (*sql.Tx)(nil) {
 		return errors.New("sqlstore: Enqueue got a nil transaction; sqlstore.TxFrom returns one only under InSQLTx, for the same database")
 	}
-	if err := o.store.dialect.requireTx(ctx, tx); err != nil {
+	_, err := sqlcommon.Call(ctx, o.store.timeout, func(ctx context.Context) (struct{}, error) {
+		return struct{}{}, o.store.dialect.requireTx(ctx, tx)
+	})
+	if err != nil {
 		return err
 	}
-	err := o.table.Enqueue(ctx, msgs, func(query string, args []any) error {
+	err = o.table.Enqueue(ctx, msgs, func(query string, args []any) error {
 		return o.store.execInWork(ctx, tx, query, args)
 	})
 	if err == nil && len(msgs) > 0 {

@@ -60,7 +60,7 @@ func probeSQLiteTx(ctx context.Context, tx Tx) error {
 	if execScript(ctx, tx, sqliteTxProbe) == nil {
 		return errNoTx
 	}
-	return nil
+	return ctx.Err() // a probe that was cut short proves nothing
 }
 
 func (s *Store) recordBatchOnSQLite(ctx context.Context, tx Tx, ids []idemstore.ID) ([]idemstore.ID, error) {

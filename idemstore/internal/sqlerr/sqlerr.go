@@ -53,3 +53,18 @@ func IsConflict(err error) bool {
 	number := MySQLNumber(err)
 	return strings.HasPrefix(SQLState(err), classRollback) || number == mysqlDeadlock || number == mysqlRecordChanged
 }
+
+const (
+	lockNotAvailable = "55P03" // lock_timeout, NOWAIT
+	mysqlLockTimeout = 1205    // also MariaDB's NOWAIT
+	mysqlLockNoWait  = 3572
+	sqliteBusy       = "database is locked" // SQLite's own text, as its drivers have no method in common
+)
+
+// IsLockTimeout reports whether a statement has given up on another transaction's lock. Unlike a
+// conflict, that may leave its own transaction open.
+func IsLockTimeout(err error) bool {
+	number := MySQLNumber(err)
+	return SQLState(err) == lockNotAvailable || number == mysqlLockTimeout || number == mysqlLockNoWait ||
+		err != nil && strings.Contains(err.Error(), sqliteBusy)
+}

@@ -77,6 +77,15 @@ func (s *Subject) checkConflictsUseNoAttempt(t *testing.T) {
 	want(t, "message", s.receive("m", func(ctx context.Context) error { return s.Exec(ctx, conflict) }), "handled in run 11")
 }
 
+func (s *Subject) checkLockTimeoutsUseNoAttempt(t *testing.T) {
+	if s.Dialect == "SQLite" {
+		t.Skip("the claim takes the only lock")
+	}
+	s.script(t, "CREATE TABLE accounts (id int PRIMARY KEY)", "INSERT INTO accounts VALUES (1)")
+	defer s.hold(t, "DELETE FROM accounts")()
+	want(t, "message", s.receive("m", func(ctx context.Context) error { return s.Exec(ctx, "SELECT 1 FROM accounts FOR UPDATE NOWAIT") }), "handled in run 11")
+}
+
 func (s *Subject) checkMissingOutboxUsesNoAttempt(t *testing.T) {
 	want(t, "Enqueue's error", s.receive("a", s.Enqueue), "handled in run 11")
 	want(t, "its own error", s.receive("b", func(ctx context.Context) error { _ = s.Enqueue(ctx); return errWork }), "handled in run 11")

@@ -59,6 +59,7 @@ func Run(t *testing.T, open func(*testing.T) *Subject) {
 		"MessageThatCostsItsConnection":   (*Subject).checkMessageThatCostsItsConnection,
 		"TriggerRefusesCommit":            (*Subject).checkTriggerRefusesCommit,
 		"ConflictsUseNoAttempt":           (*Subject).checkConflictsUseNoAttempt,
+		"LockTimeoutsUseNoAttempt":        (*Subject).checkLockTimeoutsUseNoAttempt,
 		"MissingOutboxUsesNoAttempt":      (*Subject).checkMissingOutboxUsesNoAttempt,
 		"ReadOnlyConnectionsAreDiscarded": (*Subject).checkReadOnlyConnectionsAreDiscarded,
 		"RollbackIsNotReported":           (*Subject).checkRollbackIsNotReported,

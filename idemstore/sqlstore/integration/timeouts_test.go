@@ -1,0 +1,59 @@
+package integration
+
+import (
+	"context"
+	"database/sql"
+	"net/url"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/inboxtest"
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
+)
+
+func TestABusySQLiteUsesNoAttempt(t *testing.T) {
+	db := openFile(t, filepath.Join(t.TempDir(), "test.db"), url.Values{"_busy_timeout": {"1"}})
+	store := New(db, SQLite)
+	require.NoError(t, store.Migrate(t.Context()))
+	handle := idemstore.Inbox(store.InSQLTx(nil), "billing", func(ctx context.Context, _ *inboxtest.Delivery) error {
+		_, err := db.ExecContext(ctx, "CREATE TABLE accounts (id int)") // the claim has the lock
+		return err
+	})
+	err := handle(t.Context(), &inboxtest.Delivery{ID: "m"})
+	require.ErrorContains(t, err, "SQLITE_BUSY")
+	require.True(t, idem.IsTransient(err))
+}
+
+// unansweredTx is a custom transaction whose statements last until their context ends.
+type unansweredTx struct{ t *testing.T }
+
+func (tx unansweredTx) ExecContext(ctx context.Context, query string, _ ...any) (sql.Result, error) {
+	return nil, tx.wait(ctx, query)
+}
+
+func (tx unansweredTx) QueryContext(ctx context.Context, query string, _ ...any) (*sql.Rows, error) {
+	return nil, tx.wait(ctx, query)
+}
+
+func (tx unansweredTx) wait(ctx context.Context, query string) error {
+	assert.NotContains(tx.t, query, "INSERT", "it may be a pool")
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func TestEnqueueBoundsItsProbe(t *testing.T) {
+	each(t, func(t *testing.T, d database) {
+		outbox := New(d.open(t), d.dialect, WithCallTimeout(10*time.Millisecond)).Outbox("events")
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		require.ErrorIs(t, outbox.Enqueue(ctx, unansweredTx{t}, idemoutbox.Message{Topic: "paid"}), sqlcommon.ErrNoResponse)
+	})
+}
