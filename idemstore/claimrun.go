@@ -131,7 +131,8 @@ func (r *claimRun) renew() (held bool, err error) {
 		return err
 	})
 	if err != nil && r.runner.renewalLog.Allow(warnInterval) {
-		r.log(slog.LevelWarn, "idemstore: a claim can't be renewed", "error", err)
+		r.log(slog.LevelWarn, "idemstore: a claim can't be renewed", "error", err,
+			"hint", "if the work shares the store's connection pool, give the store a pool of its own")
 	}
 	return held, err
 }
