@@ -73,6 +73,7 @@ func openPostgres(t *testing.T, driver string) *backend {
 	schema, password := newSchemaName(), rand.Text() // the role has the schema's name
 	mustExec(t, owner, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD '%[2]s'; CREATE SCHEMA AUTHORIZATION %[1]s", schema, cheapVerifier(t, password, driver)))
 	t.Cleanup(func() { mustExec(t, owner, fmt.Sprintf("DROP SCHEMA %[1]s CASCADE; DROP ROLE %[1]s", schema)) })
+	mustExec(t, owner, fmt.Sprintf("ALTER ROLE %[1]s SET search_path = %[1]s", schema)) // or Migrate may find tables in public
 	dsn := func(addr string) string {
 		u := *server
 		u.Host, u.User = addr, url.UserPassword(schema, password)
