@@ -102,6 +102,7 @@ func (g *Generational) lockForLookup(s *shard, k *idset.Key) time.Duration {
 		return s.lock(g.now()) // user code must not run under the lock
 	}
 	s.mu.Lock()
+	s.inFlight.young.Prefetch(k)
 	s.completed.young.Prefetch(k)
 	s.completed.old.Prefetch(k)
 	return s.advance(time.Since(g.start))
