@@ -26,7 +26,8 @@ func TestDeadLettersAreListed(t *testing.T) {
 				}
 				require.Len(t, letters, 1)
 				got := letters[0]
-				require.Equal(t, released.Outbox.Delivered, delivered{got.MessageID, got.Headers["tenant"], string(got.Body)})
+				listed := delivered{got.MessageID, got.Headers["tenant"], string(got.Body)}
+				require.Equal(t, released.Outbox.Delivered, listed)
 				require.Equal(t, errDeclined.Error(), got.Error)
 			})
 		})
