@@ -80,7 +80,9 @@ func (n *network) dial(ctx context.Context, network, address string) (net.Conn, 
 		return nil, errors.New("the network is cut")
 	}
 	conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
-	n.conns = append(n.conns, conn)
+	if err == nil {
+		n.conns = append(n.conns, conn)
+	}
 	return conn, err
 }
 
@@ -99,7 +101,7 @@ func TestNothingIsLostWhenAMemberIsKilled(t *testing.T) {
 	for i := range 300 {
 		c.produce(int32(i%3), fmt.Sprint("key", i%30), fmt.Sprint(i))
 	}
-	c.joinWith([]kgo.Opt{kgo.Dialer(wires.dial), kgo.SessionTimeout(300 * time.Millisecond)}).consume(&Receiver{Group: ByKey, Drain: time.Nanosecond,
+	c.joinWith([]kgo.Opt{kgo.Dialer(wires.dial), kgo.SessionTimeout(2 * time.Second)}).consume(&Receiver{Group: ByKey, Drain: time.Nanosecond,
 		Handle: func(ctx context.Context, d *Delivery) error {
 			if first.add(idOf(d)); len(first.all()) > 150 {
 				<-ctx.Done() // in the middle of its work
@@ -136,11 +138,15 @@ func TestMembersThatShareAGuardHandleARecordOnce(t *testing.T) {
 		return guard
 	}
 	m := c.joinWith([]kgo.Opt{kgo.Dialer(wires.dial), kgo.SessionTimeout(300 * time.Millisecond)})
-	m.consume(&Receiver{Guard: sharedGuard(), Handle: func(ctx context.Context, d *Delivery) error {
-		wires.setCut(true)
-		return runs.handle(ctx, d)
+	cut := make(chan struct{}) // the runs begin before it, since the member may notice it at once
+	m.consume(&Receiver{Guard: sharedGuard(), Group: ByKey, Handle: func(ctx context.Context, d *Delivery) error {
+		err := runs.handle(ctx, d)
+		<-cut
+		return err
 	}})
 	c.eventually(func() bool { return len(runs.all()) >= 10 }, "the first member is to handle records")
+	wires.setCut(true)
+	close(cut)
 	assert.Negative(t, c.committed(0).Offset)
 
 	c.join().consume(&Receiver{Guard: sharedGuard(), Handle: runs.handle})
