@@ -299,3 +299,20 @@ func TestFirstArrivalsStayInOrderUnderRandomFaults(t *testing.T) {
 		})
 	}
 }
+
+func TestAConfirmedMessageIsNotRetriedForAnotherRelaysFailure(t *testing.T) {
+	simulate(t, func(t *testing.T, h *harness) {
+		back := time.Now().Add(10 * time.Second)
+		h.enqueue("a1", "a2")
+		h.start(Relay{Store: faultyStore{h, func(_ context.Context, call string) error {
+			if call == "Delete" && time.Now().Before(back) {
+				return errDown
+			}
+			return nil
+		}}})
+		unlock := h.lock()
+		h.rows[0].Attempts = 1 // by a relay that had the lease in between
+		unlock()
+		require.Equal(t, "a1 a2", h.after(time.Minute))
+	})
+}

@@ -7,6 +7,7 @@ package idemoutbox
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -129,6 +130,10 @@ func (s *scanner) fetch(ctx context.Context, focus *Focus) []Record {
 	busy := s.inFlight.awaitBelow(ctx, s.next.Limit, s.next.MaxBytes)
 	if ctx.Err() != nil {
 		return nil
+	}
+	if s.next.Retries { // another relay may have failed a message whose delete is still pending here
+		fresh, _ := s.relay.fresh.inFlight.snapshot()
+		maps.Copy(busy, fresh)
 	}
 	scan := s.next
 	scan.Focus = focus

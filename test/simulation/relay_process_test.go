@@ -56,6 +56,7 @@ func (c *relayCluster) startProcess(r *relayReplica) {
 
 func (p *relayProcess) main(ctx context.Context) {
 	p.note("%v starts", p)
+	p.stoppedAt = max(p.stoppedAt, p.now()) // a stop before the start counts from here
 	c := p.cluster
 	relay := &idemoutbox.Relay{
 		Store: outboxClient{p}, Publisher: idemoutbox.PublisherFunc(p.publish), Observe: p.observe, Logger: p.logger(),
