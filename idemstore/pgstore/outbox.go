@@ -3,6 +3,7 @@ package pgstore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -69,6 +70,27 @@ func (o *Outbox) Enqueue(ctx context.Context, tx pgx.Tx, msgs ...idemoutbox.Mess
 		AfterCommit(ctx, func(context.Context) { idemoutbox.WakeStore(o) })
 	}
 	return err
+}
+
+// Enqueuer returns the outbox for handlers, which enqueue in the transaction that their context
+// has on pool. Pass the pool of the store whose [Store.InTx] runs them. The outbox may have a pool
+// of its own for the relay, if both reach the same database.
+func (o *Outbox) Enqueuer(pool *pgxpool.Pool) idemoutbox.Enqueuer {
+	return enqueuer{outbox: o, pool: pool}
+}
+
+type enqueuer struct {
+	outbox *Outbox
+	pool   *pgxpool.Pool
+}
+
+func (e enqueuer) Enqueue(ctx context.Context, msgs ...idemoutbox.Message) error {
+	tx, ok := Tx(ctx, e.pool)
+	if !ok || e.pool == nil { // for Tx, nil is any pool
+		return fmt.Errorf("%w: outbox %q needs the context of work under pgstore's InTx, on the pool that was given to Enqueuer",
+			idemoutbox.ErrNoTransaction, e.outbox.Name())
+	}
+	return e.outbox.Enqueue(ctx, tx, msgs...)
 }
 
 // outboxPool implements sqloutbox.DB.

@@ -29,11 +29,7 @@ type DBTX interface {
 // with ent, DB logs a warning and returns db.
 func DB(ctx context.Context, db *sql.DB) DBTX {
 	if scope := openScope(ctx, db); scope != nil {
-		scope.used.Store(true)
-		if tx, ok := scope.tx.(*sql.Tx); ok && scope.store.dialect.guardStatements {
-			return guardedTx{Tx: tx}
-		}
-		if tx, ok := scope.tx.(DBTX); ok {
+		if tx, ok := scope.use().(DBTX); ok {
 			return tx
 		}
 	}
@@ -111,6 +107,15 @@ func (s *Store) isInside(ctx context.Context) bool {
 		}
 	}
 	return false
+}
+
+// use returns the transaction for a statement of the work.
+func (s *txScope) use() Tx {
+	s.used.Store(true)
+	if tx, ok := s.tx.(*sql.Tx); ok && s.store.dialect.guardStatements {
+		return guardedTx{Tx: tx}
+	}
+	return s.tx
 }
 
 func (s *txScope) isCommitted() bool {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
@@ -89,4 +90,26 @@ func (o *Outbox) Enqueue(ctx context.Context, tx Tx, msgs ...idemoutbox.Message)
 		AfterCommit(ctx, func(context.Context) { idemoutbox.WakeStore(o) })
 	}
 	return err
+}
+
+// Enqueuer returns the outbox for handlers, which enqueue in the transaction that their context
+// has on db. Pass the pool of the store whose [Store.InSQLTx] or [Store.InTx] runs them; under
+// InTx the transaction may be that of GORM or any other library. The outbox may have a pool of its
+// own for the relay, if both reach the same database.
+func (o *Outbox) Enqueuer(db *sql.DB) idemoutbox.Enqueuer {
+	return enqueuer{outbox: o, db: db}
+}
+
+type enqueuer struct {
+	outbox *Outbox
+	db     *sql.DB
+}
+
+func (e enqueuer) Enqueue(ctx context.Context, msgs ...idemoutbox.Message) error {
+	scope := openScope(ctx, e.db)
+	if scope == nil || e.db == nil { // for openScope, nil is any pool
+		return fmt.Errorf("%w: outbox %q needs the context of work under sqlstore's InTx or InSQLTx, on the pool that was given to Enqueuer",
+			idemoutbox.ErrNoTransaction, e.outbox.Name())
+	}
+	return e.outbox.Enqueue(ctx, scope.use(), msgs...)
 }

@@ -38,13 +38,13 @@ func serve(ctx context.Context, databaseURL, amqpURL, orders, billed string) err
 		return err
 	}
 
+	events := outbox.Enqueuer(pool) // writes in the handler's transaction
 	customer := func(d *idemamqp.Delivery) string { return d.Header("customer") }
 	handle := idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", func(ctx context.Context, d *idemamqp.Delivery) error {
-		tx, _ := pgstore.Tx(ctx, pool)
-		if err := writeBill(ctx, tx, d.Msg().Body); err != nil {
+		if err := writeBill(ctx, pgstore.DB(ctx, pool), d.Msg().Body); err != nil {
 			return err
 		}
-		return outbox.Enqueue(ctx, tx, idemoutbox.Message{Topic: billed, Key: customer(d), Body: d.Msg().Body})
+		return events.Enqueue(ctx, idemoutbox.Message{Topic: billed, Key: customer(d), Body: d.Msg().Body})
 	})
 	receiver := &idemamqp.Receiver{Handle: handle, Group: customer, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 
@@ -71,7 +71,7 @@ func openPool(ctx context.Context, url string, size int32) (*pgxpool.Pool, error
 // A slow order signals slowBegun, and keeps its connection until it receives from slowMayEnd.
 var slowBegun, slowMayEnd = make(chan struct{}, workers), make(chan struct{})
 
-func writeBill(ctx context.Context, tx pgx.Tx, order []byte) error {
+func writeBill(ctx context.Context, tx pgstore.DBTX, order []byte) error {
 	if string(order) == "slow" {
 		slowBegun <- struct{}{}
 		<-slowMayEnd

@@ -1,0 +1,61 @@
+package integration
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
+)
+
+func TestEnqueuer(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, d database) {
+		db := d.open(t)
+		store, outbox := New(db, d.dialect), migratedOutbox(t, db, d.dialect)
+		require.NoError(t, store.Migrate(t.Context()))
+		events, event := outbox.Enqueuer(db), idemoutbox.Message{Topic: "billed"}
+
+		var workCtx context.Context
+		run := func(events idemoutbox.Enqueuer, failure error) error {
+			_, err := store.InSQLTx(nil).Run(t.Context(), idemstore.Claim{}, time.Hour, func(ctx context.Context) ([]byte, error) {
+				workCtx = context.WithoutCancel(ctx)
+				return nil, errors.Join(events.Enqueue(ctx, event), failure)
+			})
+			return err
+		}
+
+		require.NoError(t, run(events, nil))
+		assert.ErrorIs(t, events.Enqueue(workCtx, event), idemoutbox.ErrNoTransaction, "after the commit")
+
+		errFull := errors.New("the disk is full")
+		assert.ErrorIs(t, run(events, errFull), errFull)
+		assert.Error(t, events.Enqueue(workCtx, event), "after the rollback")
+		assert.ErrorIs(t, events.Enqueue(t.Context(), event), idemoutbox.ErrNoTransaction)
+		assert.ErrorIs(t, run(outbox.Enqueuer(openSQLite(t)), nil), idemoutbox.ErrNoTransaction, "on another database")
+		assert.ErrorIs(t, run(outbox.Enqueuer(nil), nil), idemoutbox.ErrNoTransaction)
+		awaitBacklog(t, outbox, 1, 0)
+	})
+}
+
+func TestEnqueuerAfterSQLiteHasRolledBack(t *testing.T) {
+	t.Parallel()
+	db := openSQLite(t)
+	store, outbox := New(db, SQLite), migratedOutbox(t, db, SQLite)
+	require.NoError(t, store.Migrate(t.Context()))
+
+	_, err := store.InSQLTx(nil).Run(t.Context(), idemstore.Claim{}, time.Hour, func(ctx context.Context) ([]byte, error) {
+		_, _ = DB(ctx, db).ExecContext(ctx, "INSERT OR ROLLBACK INTO idem_outbox (outbox) VALUES (NULL)")
+		return nil, outbox.Enqueuer(db).Enqueue(ctx, idemoutbox.Message{Topic: "billed"})
+	})
+	require.Error(t, err)
+	stats, err := outbox.Stats(t.Context())
+	require.NoError(t, err)
+	assert.Zero(t, stats.Backlog, "the event was committed alone")
+}
