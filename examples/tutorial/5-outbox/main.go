@@ -1,0 +1,61 @@
+// Step 5 of docs/tutorial.md: an outbox keeps an event through a restart.
+package main
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+
+	"github.com/idem-go/idem/examples/tutorial/shop"
+	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/sqlstore"
+)
+
+func main() {
+	slog.SetLogLoggerLevel(slog.LevelWarn) // hides the relay's note that it has started
+	ctx := context.Background()
+	s := shop.Open(ctx)
+
+	receiver, _ := start(ctx, s) // this process dies before its relay runs
+	shop.Deliver(ctx, receiver, "order-1")
+	fmt.Println("-- restart --")
+	receiver, outbox := start(ctx, s)
+	shop.Deliver(ctx, receiver, "order-1")
+	relayOneBatch(ctx, outbox)
+	s.PrintCharges(ctx)
+}
+
+// start is what the service does when its process starts.
+func start(ctx context.Context, s *shop.Shop) (*shop.Receiver, *sqlstore.Outbox) {
+	store := sqlstore.New(s.DB, sqlstore.SQLite)
+	shop.Check(store.Migrate(ctx))
+	outbox := sqlstore.NewOutbox(s.DB, sqlstore.SQLite, "billing")
+	shop.Check(outbox.Migrate(ctx))
+
+	handle := func(ctx context.Context, d *shop.Delivery) error {
+		if err := s.Charge(ctx, d); err != nil {
+			return err
+		}
+		event := idemoutbox.Message{Topic: "paid", Body: []byte(d.Msg())}
+		return outbox.Enqueue(ctx, sqlstore.DB(ctx, s.DB), event)
+	}
+	return &shop.Receiver{Handle: idemstore.Inbox(store.InSQLTx(nil), "billing", handle)}, outbox
+}
+
+// relayOneBatch prints the events that a real publisher would send to a broker. A service runs
+// its relay in a goroutine, until it shuts down.
+func relayOneBatch(ctx context.Context, outbox *sqlstore.Outbox) {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	publisher := idemoutbox.PublisherFunc(func(_ context.Context, events []idemoutbox.Message) []error {
+		for _, event := range events {
+			fmt.Printf("published to %s: %s\n", event.Topic, event.Body)
+		}
+		stop()
+		return make([]error, len(events)) // each is confirmed
+	})
+
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher}
+	shop.Check(relay.Run(ctx))
+}
