@@ -237,6 +237,12 @@ func TestALostReplyToAClaim(t *testing.T) {
 	isDone(t, f, claimOf("a"), "done now")
 }
 
+// awaitRetry lets the longest backoff of ClaimFirst pass: a second, and an eighth for its jitter.
+func awaitRetry() {
+	time.Sleep(time.Second + time.Second/8)
+	synctest.Wait()
+}
+
 // TestAClaimThatMayHaveBeenWrittenIsReleased: otherwise nobody could do the work
 // before its lease is over, or with KeepFailed before its keep is.
 func TestAClaimThatMayHaveBeenWrittenIsReleased(t *testing.T) {
@@ -253,7 +259,7 @@ func TestAClaimThatMayHaveBeenWrittenIsReleased(t *testing.T) {
 			refused(t, f, claimOf("a"), errDown)
 			time.Sleep(10 * time.Second)
 			store.on(nil)
-			time.Sleep(time.Second)
+			awaitRetry()
 			runsNow(t, f, claimOf("a"))
 		})
 	}
@@ -278,7 +284,7 @@ func TestAReleaseIsRepeatedUntilTheStoreTakesIt(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		refused(t, f, claimOf("a"), idemstore.ErrRunning)
 		store.on(nil)
-		time.Sleep(time.Second)
+		awaitRetry()
 		runsNow(t, f, claimOf("a"))
 	})
 }
@@ -317,7 +323,8 @@ func TestAResultThatTheStoreDoesNotTakeDoesNotCostTheClaim(t *testing.T) {
 		require.NoError(t, err)
 		assert.Nil(t, rec)
 		refused(t, f, claimOf("a"), idemstore.ErrRunning)
-		time.Sleep(16 * time.Second) // half of the lease, and a retry
+		time.Sleep(15 * time.Second) // half of the lease
+		awaitRetry()
 		isDone(t, f, claimOf("a"), "")
 	})
 }
