@@ -137,5 +137,7 @@ func (q *quorumQueue) runRouter(ctx context.Context, r *Receiver, outside []mess
 	router.AddConsumerHandler("billing", q.name, subscriber, func(msg *message.Message) error {
 		return r.Handle(msg.Context(), &Delivery{id: idem.ID(orderID(msg))})
 	})
-	return Run(ctx, router, r, subscriber.IsConnected)
+	// Not subscriber.IsConnected: it reads a field that watermill-amqp writes without a lock when
+	// the router closes the subscriber. These tests never cut the connection.
+	return Run(ctx, router, r, nil)
 }
