@@ -19,6 +19,9 @@ import (
 // limit. So List, and Redrive by id or origin, return [idemdlq.ErrRefused] unless the queue comes
 // from [DeclareQueue], is a durable classic queue without arguments, or [AssumeNoDeliveryLimit] is
 // given. A client can't see policies: don't let one set a delivery limit on the queue.
+//
+// Dead letters keep their order, unless a call is interrupted or two run at once. To keep it, a
+// call reads all dead letters that earlier calls have looked at, even with a small Limit.
 type DeadLetters struct {
 	dial      dialer
 	from, to  string
@@ -86,6 +89,13 @@ func (q *DeadLetters) list(ctx context.Context, filter idemdlq.Filter, yield fun
 //
 // A message keeps its id, body and headers, except those that describe its death. It reaches no
 // other queue, but [Run] shows it with its original exchange and routing key.
+// The header idem-redriven-to keeps that route from applying to other messages that inherit the
+// headers.
+//
+// Redrive checks that it can publish before it takes a dead letter. If the target refuses a dead
+// letter twice, and the dead-letter queue may have a delivery limit, Redrive publishes the letter
+// to the end of that queue, which resets its count. A crash or a lost connection still costs up to
+// 25 dead letters one delivery each.
 func (q *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
 	if err := checkQueuePair(q.to, q.from); err != nil {
 		return 0, fmt.Errorf("%w: idemamqp.Redrive: %w", idem.ErrInvalidOption, err)

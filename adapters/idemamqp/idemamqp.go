@@ -3,6 +3,26 @@
 //
 // [Run] consumes, [NewDeadLetters] lists and redrives dead letters, and [NewPublisher] publishes
 // for an outbox.
+//
+// # Order
+//
+// Receiver.Group keeps the order within one Run. On a queue with x-single-active-consumer the order
+// also survives a restart, a handover to another replica and a lost connection. There is one
+// exception, because a quorum queue redelivers in the order of the requeues: after a restart with a
+// lower prefetch, let the consumer finish the requeued messages before you restart it again.
+//
+// # Retry queues
+//
+// For long delays, use a dead-letter queue with a TTL whose own dead letters go back to the first
+// queue. A rejected message runs again when it returns. To count its rounds in the header x-death,
+// let the queue's dead-letter exchange move it: leave out [WithDeclare] and [WithDeadLetterQueue].
+//
+// # Noticing an outage
+//
+// Status.Consuming follows the connection. A silent network shows after the heartbeat timeout,
+// which is 15 seconds with amqp.Dial. With [WithDeclare], Run inspects an idle queue every 5
+// seconds, and reports a queue without a leader within 20 seconds. Without that option, or if the
+// leader is the only node left, a quorum queue that has lost its majority looks idle.
 package idemamqp
 
 import (
@@ -32,6 +52,10 @@ type Receiver = idem.Receiver[*Delivery]
 // configuration can fix: a wrong password, a missing queue or virtual host, a queue that exists with
 // other arguments, a malformed URL. Later it tries again after such an error too, since somebody
 // may be at work on the broker.
+//
+// dial must return a new connection each time, with a nil amqp.Config.Recovery. Don't publish on
+// that connection: during a memory or disk alarm, RabbitMQ blocks connections that publish, and
+// their acks too.
 func Run(ctx context.Context, dial func() (*amqp.Connection, error), queue string, receiver *Receiver, workers int, opts ...Option) error {
 	if dial == nil || queue == "" || receiver == nil {
 		return fmt.Errorf("%w: idemamqp.Run: needs dial, the name of a queue, which is %q, and a receiver", idem.ErrInvalidOption, queue)

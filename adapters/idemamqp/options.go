@@ -26,6 +26,11 @@ const NoDeliveryLimit = -1
 // is 10 for each worker, up to what the Receiver may hold. Receiver.MaxUnsettled, if set, caps n.
 //
 // Only the default grows when failing messages near the delivery limit fill it.
+// It then grows up to Receiver.MaxUnsettled, so that the other messages still run, which RabbitMQ
+// shows as more consumers on the channel. With one worker it grows only when it is full, since
+// several consumers can change the order. It doesn't grow with Receiver.Group or
+// [WithBrokerDeadLetters], on a queue with a single active consumer, or while the failures are
+// transient.
 func WithPrefetch(n int) Option { return func(c *config) { c.prefetch, c.fixedPrefetch = n, true } }
 
 // WithID sets the function that returns the id of a message. The default is its MessageId.
@@ -65,6 +70,20 @@ func WithDeclare() Option { return func(c *config) { c.declare = true } }
 // [WithDeclare] is given.
 //
 // The first dead letter opens a second connection, so dial must be safe for concurrent use.
+//
+// If publishing fails, the Receiver repeats it without running the handler again. A dead letter
+// loses its TTL and its headers CC, BCC and x-death. As far as they fit into frame_max, it gets
+// these headers:
+//   - idem-origin: the queue.
+//   - idem-error: the handler's error, up to 1,000 bytes.
+//   - idem-exchange and idem-routing-key: how the message was published, unless that was to the
+//     default exchange.
+//   - idem-user-id: its UserId, which RabbitMQ accepts only from that user.
+//
+// A memory or disk alarm blocks publishing. With [WithDeclare] or [WithBrokerDeadLetters], rejected
+// messages then go to the dead-letter exchange without these headers, and up to 16 that were being
+// published become dead letters twice. Otherwise rejected messages wait for the end of the alarm,
+// and can fill the prefetch.
 func WithDeadLetterQueue(name string) Option { return func(c *config) { c.deadLetterQueue = &name } }
 
 // WithDeliveryLimit tells Run the delivery limit of its quorum queue, which a client can't ask for.
@@ -73,6 +92,17 @@ func WithDeadLetterQueue(name string) Option { return func(c *config) { c.deadLe
 //
 // A message that has used up half of the limit is logged at Error, and the Receiver keeps it
 // instead of requeuing it, unless [WithBrokerDeadLetters] is given.
+//
+// Run logs the id of each message that exceeds the limit. If it has neither option, it also logs
+// one Error when a message is requeued for the third time, which is too late for a limit of 0 or 1.
+//
+// To remove the limit of an existing queue, give it a dead-letter queue and a policy with these
+// keys, and pass [NoDeliveryLimit]:
+//   - delivery-limit: 2147483647
+//   - dead-letter-exchange: ""
+//   - dead-letter-routing-key: the name of the dead-letter queue
+//   - dead-letter-strategy: at-least-once
+//   - overflow: reject-publish
 func WithDeliveryLimit(n int) Option { return func(c *config) { c.deliveryLimit = &n } }
 
 // WithBrokerDeadLetters tells Run that its queue has a dead-letter exchange, which a client can't
@@ -81,6 +111,9 @@ func WithDeliveryLimit(n int) Option { return func(c *config) { c.deliveryLimit 
 //
 // If the queue has no dead-letter exchange, RabbitMQ deletes those messages. If its limit isn't
 // the default, which is none before RabbitMQ 4.0, also pass [WithDeliveryLimit]: groups depend on it.
+//
+// After the outcome Requeue, a message's group waits for the redelivery, provided that the message
+// has an id.
 func WithBrokerDeadLetters() Option { return func(c *config) { c.brokerDeadLetters = true } }
 
 type config struct {

@@ -69,6 +69,10 @@ func (p *Publisher) WithHook(hook func(ctx context.Context, m idemoutbox.Message
 // An error is permanent if the message itself is refused: it is too large, or has a header that
 // RabbitMQ doesn't take. [ErrUnroutable] is not permanent, since the consumer may not have declared
 // its queue yet.
+//
+// RabbitMQ refuses a body above max_message_size, headers above frame_max, a routing key, property
+// or header name above 255 bytes, an invalid property, and text in the header CC or BCC. An outage,
+// a resource alarm, a full queue, and a missing exchange or permission are not permanent.
 func (p *Publisher) Publish(ctx context.Context, msgs []idemoutbox.Message) []error {
 	if err := p.validate(); err != nil {
 		return slices.Repeat([]error{fmt.Errorf("%w: idemamqp.NewPublisher: %w", idem.ErrInvalidOption, err)}, len(msgs))

@@ -18,6 +18,18 @@ import (
 // A status that the handler has written decides: 2xx and 3xx commit, and others roll back.
 // Without one, an error rolls back. It is returned to the middleware further out and to the
 // HTTPErrorHandler; see [EnsureResponse]. A panic rolls back and goes on to echo's recovery.
+//
+// A handler that writes nothing and returns nil commits, with one warning. What c.Error renders
+// counts as the handler's response, and if it renders nothing the work is rolled back with 500. If
+// c.Stream, c.XML or c.JSONP has begun a 2xx or 3xx and the handler returns its error, the client
+// gets 500 "failed". That work is rolled back, or counts as done under idemstore.ClaimFirst.
+//
+// With a context type of your own, or with Middleware in Echo.Pre, a c.Error that renders nothing
+// commits. In those two setups, and if you write to c.Response() yourself, a body that fails
+// halfway isn't noticed: return an error that wraps [idemhttp.ErrIncompleteResponse].
+//
+// Under KeepFailed, write the status of a failure. A returned error isn't stored, so its key ends
+// as "interrupted". The handler's c is a wrapper, which Router.Find doesn't accept.
 func Middleware(e *idemhttp.Endpoint) echo.MiddlewareFunc {
 	if e == nil {
 		panic("idemecho: the endpoint is nil")

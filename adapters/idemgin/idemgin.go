@@ -1,4 +1,35 @@
 // Package idemgin runs gin handlers once for each Idempotency-Key, with an [idemhttp.Endpoint].
+//
+// # The handler's context
+//
+// Values that a sqlstore.Begin of your own adds, such as GORM's transaction, are only in
+// c.Request.Context(). So is cancellation, unless you set the engine's ContextWithFallback.
+//
+// # Responses
+//
+// A 2xx or 3xx commits even beside c.Error or c.Abort. c.Status(201) counts as writing it, but a
+// c.Error after it rolls back together with c.Abort. A handler that writes nothing and reports no
+// error commits, with one warning, and the client gets 200.
+//
+// If a 2xx or 3xx of c.HTML, c.XML or c.DataFromReader fails halfway, the work is rolled back and
+// the client gets 500 "failed". Under idemstore.ClaimFirst that work counts as done, and retries
+// get 409 "no-answer". gin doesn't mark errors of rendering, so only those of Go's templates, of a
+// reader, and of a type that XML can't encode are recognized. With another renderer, call c.Error
+// with [idemhttp.ErrIncompleteResponse].
+//
+// Under KeepFailed, write the status of a failure. An error that is rendered further out isn't
+// stored, so its key ends as "interrupted".
+//
+// # Forwarding
+//
+// Put [Middleware] only on the route that HandleContext forwards to. If a handler forwards from
+// inside Middleware, gin sends the response before the commit:
+//   - Its status still decides, except that c.Error rolls back a 200 to 203 that has no body. A
+//     c.Abort without a status counts as 200.
+//   - The other route's recovery runs inside Middleware, and hides a panic that follows a 2xx.
+//   - The response isn't stored, so duplicates get 409 "no-answer".
+//   - If the commit or the handler then fails, the connection is cut. A client may already have
+//     read a large or flushed response.
 package idemgin
 
 import (

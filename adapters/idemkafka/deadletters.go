@@ -63,6 +63,10 @@ func (q *DeadLetters) List(ctx context.Context, filter idemdlq.Filter) iter.Seq2
 // Kafka deletes only from the start of a partition. If a selected dead letter is behind one that
 // isn't selected, Redrive moves nothing and returns [idemdlq.ErrRefused]; see [DeadLetters.Copy]. It
 // does the same for a compacted topic, and without the permission to delete.
+//
+// Each dead letter takes one round trip. If it lacks the header idem-first-id, Redrive looks up the
+// id in the rejected record. If that record is gone, or the client may not read it, an id that is
+// made of the offset changes.
 func (q *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
 	progress, notFound := adapter.TrackIDs(filter, progress)
 	r := q.newRedrive(filter, progress)

@@ -11,4 +11,22 @@
 // unless the replicas share a guard or use an inbox.
 //
 // [Redrive] moves dead letters back, and [Publisher] publishes an outbox.
+//
+// The metadata needs the broker's default offset.metadata.max.bytes of 4,096. With less, settled
+// records that don't fit run again after a rebalance. Once the oldest unsettled record is 1,000
+// records behind, the room in the metadata limits a partition to between 200 and 400 unsettled
+// records.
+//
+// # Memory
+//
+// Besides its unsettled records, a consumer reads ahead 64 KiB for each of Receiver.MaxUnsettled,
+// and at most 64 MiB. Fetches under way come on top: see kgo.FetchMaxBytes and
+// kgo.FetchMaxPartitionBytes, which count compressed bytes.
+//
+// # Noticing an outage
+//
+// A consumer requests its topics' metadata from the group's coordinator every 2 seconds. It warns
+// within seconds, and then every 30 seconds, of unreachable brokers, missing SASL, a refused login
+// after a successful one, a missing topic, and a group that it can't join. Status.Consuming is
+// false meanwhile, unless only some topics or partitions are affected.
 package idemkafka

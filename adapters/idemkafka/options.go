@@ -14,6 +14,15 @@ type Option func(*Source)
 // WithDeadLetterTopic sets the topic for rejected records, which the client must not consume.
 // They keep key, value and headers, and get the headers idem-origin, as in "orders/0@17", idem-error,
 // idem-timestamp and idem-first-id, as far as those fit. Without it no record can be rejected.
+//
+// The consumer warns at its start if the topic is missing or compacted. With kgo.ConsumeRegex, name
+// the topic in kgo.ConsumeExcludeTopics. The header idem-timestamp is the record's first timestamp
+// in Unix milliseconds, and idem-first-id is its default id.
+//
+// Dead letters and redriven records are compressed with the client's codec. If the broker refuses
+// the size, gzip and then zstd are tried. After that the four headers are shortened or left out,
+// with a warning. A failed write is repeated without running the handler again, as long as this
+// member has the partition.
 func WithDeadLetterTopic(topic string) Option {
 	return func(s *Source) {
 		if topic == "" {
@@ -26,6 +35,9 @@ func WithDeadLetterTopic(topic string) Option {
 // WithRebalanceWait sets how long running handlers may go on when their partition is to go to
 // another member. Then their context ends. The default is 10 seconds. It is capped at three
 // quarters of kgo.RebalanceTimeout, after which the group would expel the member.
+//
+// Records that wait or back off go to the new owner without delay. If the member loses its session,
+// the context of a running handler ends as soon as the client notices.
 func WithRebalanceWait(wait time.Duration) Option {
 	return func(s *Source) {
 		if wait < 0 {

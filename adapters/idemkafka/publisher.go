@@ -24,6 +24,10 @@ type Publisher struct {
 
 // NewPublisher returns a publisher that produces with client, which the caller closes. To keep
 // the order of a key, the client's partitioner must go by keys, as the default does.
+//
+// With kgo.LeaderAck, which is logged, a failover can lose confirmed messages. If the client is
+// transactional, flushes manually or asks for no acks, the publisher sends messages one at a time
+// over separate connections.
 func NewPublisher(client *kgo.Client) *Publisher {
 	p := &Publisher{producer: newProducer(client), hook: new(adapter.Hook[kgo.Record])}
 	if client != nil {

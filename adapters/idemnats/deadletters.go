@@ -27,6 +27,8 @@ type DeadLetters struct {
 var _ idemdlq.Queue = (*DeadLetters)(nil)
 
 // NewDeadLetters returns the dead letters with this prefix. It makes no request.
+//
+// If a stream stores all of "dead.>", a mistyped prefix below it looks empty.
 func NewDeadLetters(js jetstream.JetStream, prefix string) *DeadLetters {
 	return &DeadLetters{js: js, prefix: prefix}
 }

@@ -1,5 +1,50 @@
 // Package idemnats handles the messages of a NATS JetStream consumer with an [idem.Receiver], which
 // skips duplicates, and publishes the messages of an outbox.
+//
+// # The consumer's configuration
+//
+// [Run] reads the configuration every 2 seconds and follows it. While Run has no messages, it reads
+// it every 20 seconds, and after a failed fetch. It fetches a message for each idle worker, or as
+// many as its handlers finish in 20 ms, within Receiver.MaxUnsettled.
+//   - MaxDeliver: a message whose error is [idem.Transient] is retried in memory beyond
+//     HoldTimeout, so an outage uses up no delivery. A last delivery is retried in memory until it
+//     is handled. A clean stop logs an error for it, and makes it a dead letter if there is a
+//     prefix. A crash drops it.
+//   - BackOff also lengthens the delay of a nak. With 1 s and 15 s, a nak of the second delivery
+//     takes 14 s longer.
+//   - MaxRequestBatch and MaxRequestExpires bound each fetch.
+//   - PriorityGroups: Run joins the first group, without a threshold or priority. A pinned client
+//     unpins when it stops.
+//   - InactiveThreshold: the extensions of AckWait keep the consumer alive while all workers are
+//     busy.
+//   - HeadersOnly can't be used with dead letters.
+//   - While the consumer is paused, Status.Consuming is false. Run warns of that within 20 seconds.
+//
+// # Order
+//
+// With Receiver.Group, or with one worker, a clean restart of the only process keeps the order: the
+// naks are sent last, in the stream's order. Otherwise they are sent at once, with a delay of 1.5
+// seconds. After a crash or a lost connection, newer messages overtake those that wait for AckWait.
+// With MaxDeliver, a second restart can also change the order if the messages of the first aren't
+// all fetched yet. Replicas have no common order, unless MaxAckPending is 1.
+//
+// # Wrappers of JetStream
+//
+// Run gets its consumer from js.Consumer. If that returns a type of your own, Run uses its Fetch,
+// and settles messages through their methods. Extensions, and the last nak of a stop that keeps the
+// order, go to js.Conn() directly.
+//
+// The client's Fetch discards an empty message that has a header Status, and the rest of its batch.
+// Without a wrapper of the consumer, Run sends its own pull requests and handles such messages.
+//
+// A dead letter is the message as the handler saw it, sent with js.PublishMsg. If your wrapper
+// decodes in Fetch, it must encode in PublishMsg. Give [NewDeadLetters] the plain client then,
+// since dead letters are already encoded.
+//
+// # Denied requests
+//
+// The server doesn't respond to a request that it denies. So the error is a timeout, which names
+// the last subject that was denied on the connection.
 package idemnats
 
 import (

@@ -54,7 +54,11 @@ func nilFunction(option string) Option {
 //
 // A dead letter has the message's data and headers, except those that begin with "Nats-". The
 // message's Nats-Msg-Id is in idem-msg-id. As far as there is room, it also has idem-origin,
-// idem-deliveries and idem-error.
+// idem-deliveries and idem-error, and idem-position for a message without Nats-Msg-Id. So a
+// message that fitted its stream fits one with the same size limit.
+//
+// Run checks at its start that a stream stores the dead letters, without the interest policy. It
+// warns if that stream deletes old messages when it is full.
 func WithDeadLetterPrefix(prefix string) Option {
 	return func(s *source) { s.deadLetters = &DeadLetters{prefix: prefix} }
 }
@@ -65,6 +69,9 @@ func WithDeadLetterPrefix(prefix string) Option {
 //
 // With neither this option nor [WithDeadLetterPrefix], Run refuses a Receiver with MaxAttempts,
 // and a message that the handler rejects is retried.
+//
+// The advisory's subject begins with $JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED, and its body has
+// the message's position in the stream.
 func WithTerm() Option { return func(s *source) { s.term = true } }
 
 var errNoDeadLetters = errors.New("JetStream has no dead letters of its own; use WithDeadLetterPrefix, or WithTerm to drop rejected messages")

@@ -55,6 +55,10 @@ func (p *Publisher) WithLogger(logger *slog.Logger) *Publisher {
 //
 // A stream drops a message whose id it knows, even from another subject. That counts as stored, since
 // it is what a retry needs, and is logged with the id.
+//
+// NATS can't carry a subject with a space or a wildcard, or an id, key or header with a line break
+// or a space at either end. A replicated stream of NATS 2.10 accepts a message that it has refused
+// only after its duplicate window, which is 2 minutes by default.
 func (p *Publisher) Publish(ctx context.Context, msgs []idemoutbox.Message) []error {
 	if p.js == nil {
 		err := fmt.Errorf("%w: idemnats.NewPublisher(nil): JetStream must not be nil", idem.ErrInvalidOption)

@@ -33,6 +33,16 @@ func Redrive(ctx context.Context, js jetstream.JetStream, prefix string) (moved 
 // The dead letter stays, and the error wraps [idemdlq.ErrRefused], if a subject transform can't be
 // reversed, a subject mapping takes the message past its consumer, or the user may not read the
 // consumed stream to find that out.
+//
+// Redrive can reverse a stream's own transform if that only adds, moves or partitions tokens, but
+// no transform of a source or mirror. A client can't see the server's mappings, so Redrive reads
+// each message back, and its error names a message that has gone astray. A stream with the interest
+// policy drops such a message unnoticed. Under a changed subject, a message keeps its id only if it
+// has Nats-Msg-Id and data.
+//
+// The header idem-first-id ties idem-msg-id and idem-position to the subject. A message that
+// inherits them on another subject has an id of its own, unless it has idem-msg-id and the same,
+// non-empty data, as in a mirror.
 func (l *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
 	progress, notFound := adapter.TrackIDs(filter, progress)
 	moved, err = l.redrive(clientTimeouts{ctx}, filter, progress)

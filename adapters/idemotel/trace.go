@@ -23,6 +23,17 @@ var (
 
 // Trace returns a handler that calls handle in a span for each run, a child of the publisher's.
 // For that both programs must call otel.SetTextMapPropagator, and the publisher write its headers.
+//
+// The header may be spelled traceparent, Traceparent or TRACEPARENT. A duplicate that the guard
+// skips has no run, and so no span.
+//
+// A span has messaging.system, messaging.destination.name and messaging.message.id, and
+// messaging.consumer.group.name where the adapter names a group. Bytes that aren't UTF-8 are
+// escaped, as in \xff.
+//
+// The outcomes Ack and Postpone, and [idem.ErrDuplicate], are no errors. error.type is the type of
+// the cause inside %w, errors.Join, [idem.WithOutcome] and [idem.Transient], or _OTHER if there is
+// none.
 func Trace[D idem.Delivery](handle func(context.Context, D) error) func(context.Context, D) error {
 	tracer := otel.Tracer(scope)
 	var latest atomic.Pointer[start] // there is one queue, as a rule

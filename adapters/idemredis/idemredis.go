@@ -1,6 +1,27 @@
 // Package idemredis handles the messages of a Redis stream with an [idem.Receiver], so that
 // a message that is delivered again, or was published twice, is not handled twice. It is
 // built on github.com/redis/go-redis/v9 and needs Redis 6.2 or later.
+//
+// # Calls and connections
+//
+// One call reads or claims up to an entry for each worker, within Receiver.MaxUnsettled. Acks and
+// extensions that pile up share a call, and a lone one is sent at once. Each [Run] keeps one
+// connection of the client's pool busy, and uses up to two more for acks.
+//
+// # Trimmed entries
+//
+// MAXLEN, MINID and XDEL also remove entries that aren't handled yet:
+//   - If a process has the entry, it warns, and keeps the entry in memory until it is handled or
+//     rejected. A clean stop logs an error, and makes the entry a dead letter if there is a stream
+//     for those. A crash loses it.
+//   - If the entry is pending but in no process, it is lost, with an error that names it.
+//   - If the entry was never read, it is lost unnoticed.
+//
+// # Missing permissions
+//
+// Run works without XRANGE, but then a dead letter's fields are sorted and not repeated, and on
+// Redis 6.2 a trimmed entry is lost at a requeue. Without EXISTS, a mistyped dead-letter stream
+// looks empty. Without scripts, a redrive moves each message in two calls.
 package idemredis
 
 import (

@@ -91,6 +91,11 @@ func WithDeadLetterStream(stream string) Option { return func(s *source) { s.dea
 // WithWait acknowledges a rejected message only after so many replicas have its dead letter, so that
 // a failover doesn't lose it. If they don't have it within the timeout, the rejection is retried. Keep
 // the timeout below the client's ReadTimeout. The default is 0 replicas, which doesn't call WAIT.
+//
+// Ask for all replicas that can be promoted. After a failover too few replicas respond until the
+// old primary has become a replica, and nothing is rejected or published meanwhile. With WAIT a
+// batch takes two round trips instead of one. On a cluster it takes four, and passes only the
+// go-redis hooks of the node's client.
 func WithWait(replicas int, timeout time.Duration) Option {
 	return func(s *source) { s.wait = replication{replicas, timeout} }
 }

@@ -27,6 +27,9 @@ import (
 //     deliveries. Finding that out needs the IAM permission sqs:GetQueueAttributes.
 //   - In a FIFO queue they reach at most ten dead letters of a group that stay in the queue. If there
 //     may be more, they end with an error that wraps [idemdlq.ErrRefused].
+//
+// If the process of such a call dies, its dead letters are hidden for 200 seconds. A call that
+// takes longer than that may end with [idemdlq.ErrRefused].
 type DeadLetters struct {
 	client           *sqs.Client
 	fromURL, toURL   string

@@ -1,5 +1,32 @@
 // Package idemsqs handles the messages of an Amazon SQS queue with an [idem.Receiver], which skips
 // duplicates, and publishes the messages of an outbox. It is built on github.com/aws/aws-sdk-go-v2.
+//
+// # Requests
+//
+// [Run] receives as many messages as workers are idle, within Receiver.MaxUnsettled. Up to ten
+// messages share a receive, a delete or an extension, and a lone message waits for no other. So
+// slow handlers, which finish one by one, need more requests for each message than fast ones.
+//
+// While all workers are busy, an outage shows with the next extension, within 20 seconds. Once a
+// message's visibility timeout has run out, this process begins no run of it.
+//
+// # FIFO queues
+//
+// A failing message is retried in memory, also beyond HoldTimeout, and its group waits. The outcome
+// Requeue requeues the message only if the queue has a redrive policy and the error isn't
+// transient. After the last delivery that the policy allows, the group goes on without the message.
+// Run reads the policy once a minute. Without the permission sqs:GetQueueAttributes, it warns and
+// assumes that there is no policy.
+//
+// If a message is requeued or postponed before its last delivery, or its visibility timeout runs
+// out, the later messages of its group go back to SQS with it. That counts for their
+// maxReceiveCount too. Setting Receiver.Group turns this off.
+//
+// # What counts for maxReceiveCount
+//
+// Every delivery counts: the one after a crash, after [Delivery.Postpone], and after HoldTimeout,
+// which also ends the wait for a shared guard that is down. A restart counts once or twice. An
+// outage that the handler reports as [idem.Transient] counts once in 11 hours.
 package idemsqs
 
 import (

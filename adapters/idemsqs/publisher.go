@@ -23,6 +23,10 @@ const publishRequests = 10
 // the attribute [idemoutbox.IDHeader], which [WithOutboxID] reads. In a FIFO queue the ID is the
 // MessageDeduplicationId too, and the Key is the MessageGroupId. A standard queue keeps no order;
 // there the Key is in the attribute [idemoutbox.KeyHeader].
+//
+// MessageDeduplicationId and MessageGroupId take up to 128 ASCII letters, digits and punctuation
+// marks. They get the SHA-256 of any other text, and such a Key is in the attribute too. Without a
+// Key, the ID is the MessageGroupId.
 type Publisher struct {
 	client *sqs.Client
 	hook   *adapter.Hook[types.SendMessageBatchRequestEntry] // a pointer keeps Publisher comparable
@@ -52,6 +56,10 @@ type sendBatch struct {
 // Publish sends up to ten messages in each request, and returns a result for each. The error is
 // [idemoutbox.Permanent] for a message that SQS can't carry: one that is too large, whose body is
 // empty or not text, or whose headers are too many or can't be attributes.
+//
+// A body or header must be UTF-8 and not empty, and have only characters that XML allows, so no
+// NUL. A message has at most 10 attributes and 1 MiB. A missing queue or permission is not
+// permanent.
 func (p *Publisher) Publish(ctx context.Context, msgs []idemoutbox.Message) []error {
 	if p.client == nil {
 		return slices.Repeat([]error{errors.New("idemsqs: NewPublisher: the client is nil")}, len(msgs))

@@ -30,6 +30,9 @@ func Redrive(ctx context.Context, client *sqs.Client, fromURL, toURL string) (mo
 //
 // A message that the other queue refuses stays, in a FIFO queue with the rest of its group.
 // Redrive moves the others and returns that error. Any other error ends it at once.
+//
+// There is room for idem-first-id if the message has at most 8 attributes of its own, and is about
+// 300 bytes below the size limit. An id in an attribute or the body always stays the same.
 func (l *DeadLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (moved int, err error) {
 	if l.fromURL == "" || l.toURL == "" || l.fromURL == l.toURL || isFIFO(l.fromURL) != isFIFO(l.toURL) {
 		return 0, fmt.Errorf("%w: idemsqs.Redrive from %q to %q: must be the URLs of two queues of the same kind, standard or FIFO",

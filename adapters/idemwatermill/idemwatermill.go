@@ -31,6 +31,15 @@ type Receiver = idem.Receiver[*Delivery]
 // A failed message runs again here, for HoldTimeout at most. Then it is nacked. Only a message
 // that is rejected, after MaxAttempts or by [idem.WithOutcome], is an error to the router and
 // to PoisonQueue.
+//
+// Attempts are counted by id, or else by UUID and payload. A message with neither id nor UUID
+// doesn't back off after a nack. A message that is moved back from the poison queue starts anew. If
+// PoisonQueue fails to publish, only the rejection is repeated.
+//
+// Receiver.MaxUnsettled bounds the messages in the middleware, over all its handlers, and 0 is no
+// bound. After InstantAck the middleware has no effect, and warns. GoChannel's PreserveContext
+// gives the handler the publisher's context, so a message can't be handled once that context has
+// ended.
 func New(r *Receiver, id func(*message.Message) string) (message.HandlerMiddleware, error) {
 	return NewMiddleware(r, WithID(id))
 }

@@ -38,4 +38,12 @@ func WithIDFrom(read idemid.Func) Option {
 // at the delivery limit. Only transient failures are still retried in memory.
 //
 // If a queue has no dead-letter exchange, RabbitMQ deletes those messages.
+//
+// Without this option, the middleware retries a message in memory from its 10th redelivery on,
+// which is half of the default limit, and logs an Error for each nack that it can't avoid. With
+// watermill-amqp's default prefetch of 1, that message stops its queue until it succeeds or reaches
+// MaxAttempts.
+//
+// From RabbitMQ 4.3 on, Watermill's nacks don't count towards the limit, so use MaxAttempts and
+// PoisonQueue there.
 func WithBrokerDeadLetters() Option { return func(b *bridge) { b.brokerDeadLetters = true } }

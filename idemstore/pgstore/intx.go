@@ -28,6 +28,9 @@ import (
 //
 // A Run inside the work of another one on the same pool claims in the same transaction,
 // under a savepoint.
+//
+// The claim takes no more round trips than the transaction alone. The work uses one connection for
+// as long as it runs, and duplicates that wait use none.
 func (s *Store) InTx(opts pgx.TxOptions, more ...TxOption) idemstore.Runner {
 	r := &inTx{Store: s, opts: opts, callSite: caller(1)}
 	for _, opt := range more {

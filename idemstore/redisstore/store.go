@@ -17,6 +17,8 @@ import (
 
 // Store is an [idemstore.Store]. It has one string for each claim, and each of its methods
 // is one command with one key, so it works on a cluster.
+//
+// The key of a shared guard's claim is "idem:" followed by the 32 raw bytes of [idemstore.GuardID].
 type Store struct {
 	client redis.UniversalClient
 

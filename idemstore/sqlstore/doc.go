@@ -11,4 +11,25 @@
 //   - An [Outbox] keeps the messages that a transaction publishes.
 //
 // It needs [PostgreSQL] 14, [MySQL] 8.0, MariaDB 10.6 or [SQLite] 3.42, or newer.
+//
+// # Silent connections
+//
+// A connection may stop responding without being closed. lib/pq then ignores contexts, and so do
+// the MySQL driver's commit and rollback. The store abandons its own call after [WithCallTimeout],
+// and a retry takes another connection. database/sql can't close a connection that is in use, so
+// the abandoned call keeps its place in the pool until TCP gives up. On lib/pq a statement of your
+// own hangs for just as long. pgx's stdlib driver has neither problem.
+//
+// # MySQL and MariaDB
+//
+// The work runs under a named lock, taken with GET_LOCK. If a [Begin] times out, that lock may stay
+// on its pooled connection. A row in the table then marks the lock as abandoned for a year, and the
+// key is free for a retry.
+//
+// In the DSN, interpolateParams=true saves round trips. autocommit=0 and clientFoundRows=true work.
+//
+// # SQLite
+//
+// With ":memory:", call db.SetMaxOpenConns(1). Each connection has a database of its own, and the
+// deletion of expired claims would open a second connection.
 package sqlstore

@@ -43,6 +43,9 @@ type Begin = func(ctx context.Context, work func(ctx context.Context, tx Tx) err
 // On MySQL and SQLite the work must stop at its first error. A deadlock on MySQL, or an interrupted
 // write on SQLite, rolls back the whole transaction with its claim, and each later statement
 // commits alone.
+//
+// Give the store the pool that begin uses, so that the store can discard read-only connections
+// after a failover.
 func (s *Store) InTx(begin Begin) idemstore.Runner {
 	aside := func(ctx context.Context, do func(context.Context, Tx) error) error {
 		return begin(ctx, func(ctx context.Context, tx Tx) error {
@@ -59,7 +62,8 @@ func (s *Store) InTx(begin Begin) idemstore.Runner {
 // The work finds its transaction with [DB] or [TxFrom].
 //
 // If the database rolls the transaction back and the work ignores the error, nothing of it is
-// committed. On SQLite that holds only for statements sent through DB itself.
+// committed. On SQLite that holds only for statements sent through DB itself, and not for
+// those that were prepared before the rollback.
 func (s *Store) InSQLTx(opts *sql.TxOptions) idemstore.Runner {
 	return &inTx{
 		Store:         s,
