@@ -73,8 +73,8 @@ type IdempotencyGuard interface {
 // Do calls fn unless the message was handled before, and reports whether it called fn.
 // While another claim of the message is in flight, Do waits.
 //
-// A nil error means that the message is handled: ack it. After any other error give the
-// message back. The error is that of fn, or that of ctx if ctx ended before fn could run.
+// A nil error means that the message is handled: ack it. After an error, requeue
+// the message. The error is that of fn, or that of ctx if ctx ended before fn could run.
 // If fn fails or panics, the message may run again. If guard is nil, fn always runs.
 //
 // A skipped duplicate is logged at Debug, to the result of the guard's method Logger if it has one.

@@ -42,7 +42,13 @@ type Receiver[D Delivery] struct {
 	// id. A run that returns a [Transient] error or asks for [Requeue] doesn't count.
 	//
 	// With the default Backoff 5 attempts take 1.5 seconds, 10 take 51 seconds, 20 take
-	// 6 minutes and 30 take 11 minutes.
+	// 6 minutes and 30 take 11 minutes. About 38 fit in the default HoldTimeout, so a greater
+	// number logs a warning.
+	//
+	// The Receiver remembers failures for an hour, for at least the latest 10,000 messages. The
+	// count starts from zero on another replica, after a restart, and after a rejection. If the
+	// broker takes a delivery back before it is rejected, the redelivery normally runs once more,
+	// because it may be a redrive.
 	MaxAttempts int
 
 	// Backoff returns how long a message waits after the given attempt, which counts
@@ -53,6 +59,11 @@ type Receiver[D Delivery] struct {
 	// one at a time, in the order in which they came. An empty group is none. If Group
 	// is nil, the delivery's own Group method is used, if it has one. A panic is a failure
 	// of that message.
+	//
+	// If Handle requeues the delivery itself, or the ack deadline is missed, the group waits up to
+	// 35 seconds for the redelivery, and then continues with a warning. The outcome [Postpone] takes
+	// a message out of the order. When a group moves to another consumer, as in a rebalance, the
+	// context of its running handler ends.
 	Group func(d D) string
 
 	// MaxUnsettled is how many deliveries one Consume holds: those that run, back off or wait.
@@ -60,10 +71,17 @@ type Receiver[D Delivery] struct {
 	// or the number of workers if that is greater.
 	MaxUnsettled int
 
-	// HoldTimeout is the time from its arrival after which a message without a group stops
-	// waiting and backing off here. It doesn't end a run; Timeout does. The message is requeued;
-	// or rejected, if MaxAttempts is set and it has spent half of that time in runs and backoffs
-	// whose failures all counted. 0 is 15 minutes, which is half of RabbitMQ's consumer_timeout.
+	// HoldTimeout is how long after its arrival a message may wait and back off in this process.
+	// Then it is requeued. It doesn't end a run; Timeout does. 0 is 15 minutes, which is half of
+	// RabbitMQ's consumer_timeout.
+	//
+	// With MaxAttempts set, the message is rejected instead if it has been failing with ordinary
+	// errors for half of HoldTimeout. Only its own runs and backoffs add to that time, and a
+	// [Transient] error resets it.
+	//
+	// The Receiver keeps retrying a message in memory if it has a group, or if a requeue could exceed
+	// the broker's delivery limit. Where the broker counts deliveries, as SQS and JetStream do, it
+	// also keeps messages during an outage.
 	HoldTimeout time.Duration
 
 	// Drain is how long handlers may go on after the end of Consume's context. 0 is 30
@@ -74,7 +92,7 @@ type Receiver[D Delivery] struct {
 	// It is called without a lock, by the goroutine that did the work.
 	Observe func(ctx context.Context, e Event)
 
-	// Logger gets what somebody may have to act on, and one failure a minute. The other
+	// Logger gets the events that may need an operator, and one failure a minute. The other
 	// failures, and each skipped duplicate, are logged at Debug.
 	// If Logger is nil, slog.Default() is used.
 	Logger *slog.Logger

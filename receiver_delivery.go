@@ -50,7 +50,9 @@ const (
 	Unsettled Outcome = iota
 	// Ack means that the message is handled.
 	Ack
-	// Requeue means that the message is requeued, to be delivered again.
+	// Requeue means that the message is requeued, to be delivered again. If that would break its
+	// group's order or exceed the broker's delivery limit, a Receiver retries it in memory instead,
+	// unless the broker itself dead-letters messages at that limit: see [BrokerDeadLetterer].
 	Requeue
 	// Reject means that the message goes to the dead letters.
 	Reject
@@ -130,8 +132,8 @@ type transientError struct{ error }
 func (e *transientError) Unwrap() error { return e.error }
 
 // AutoAck is the [Delivery] of a source that acks on receipt, or has no acks: RabbitMQ with
-// autoAck, core NATS, MQTT, a Go channel. A [Receiver] gives its messages deduplication, retries
-// and groups, and keeps each until it is handled or rejected.
+// autoAck, core NATS, MQTT without manual acks, a Go channel. A [Receiver] gives its messages
+// deduplication, retries and groups, and keeps each until it is handled or rejected.
 //
 // Such a source never redelivers. A crash loses every message that isn't handled yet. The end of
 // Consume's context loses those that aren't running, each with an error in the log; to stop

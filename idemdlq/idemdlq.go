@@ -22,6 +22,12 @@ var ErrNotFound = errors.New("no such dead letter")
 //
 // Both methods go through the dead letters that exist when they begin, oldest first where the broker
 // has an order. A queue that doesn't exist is an error, and so is a filter that isn't valid.
+//
+// RabbitMQ and SQS show a message only by delivering it, so the dead letters that one call has seen
+// are hidden from other calls until it returns.
+//
+// An id that the broker assigned, such as an offset, travels through a redrive in a header. A message
+// at the broker's limit of size or attributes has no room for that header, and gets a new id.
 type Queue interface {
 	// List yields the dead letters that the filter selects, and leaves them in the queue, also if
 	// the loop ends early. An error is the last item.

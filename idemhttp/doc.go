@@ -23,4 +23,31 @@
 // A status of 2xx or 3xx commits the work. After any other status, or a panic, the runner
 // rolls the work back as far as it can, and a retry runs again. The client gets no response
 // before that.
+//
+// # Unusual responses
+//
+//   - A handler that writes nothing counts as 200, with one warning. If its context has ended, its
+//     work is rolled back instead.
+//   - The first status decides. Half a page that is followed by http.Error is committed and replayed,
+//     so execute a template into a buffer first.
+//   - A 2xx or 3xx with a wrong Content-Length becomes a 500, and the transaction is rolled back.
+//     Under ClaimFirst the work counts as done, and duplicates get 409.
+//   - A 307 or 308 counts as done, so a client that follows it with the same key gets 422. Redirect
+//     outside the endpoint, also for a trailing slash.
+//   - If the handler compresses with gzip or deflate, the body is decompressed for a retry that
+//     doesn't accept that. Other encodings are replayed as they are, with a warning.
+//   - A replay has no cookies, credentials, trailers or hop-by-hop headers.
+//
+// # The request's body
+//
+// Middleware that reads the body, or calls FormValue, must put it back, or the request gets 500. A
+// chunked body that was read looks like an empty one, so that case only logs a warning.
+// Decompression works; other middleware that shortens the body must update ContentLength.
+//
+// # Differences from the IETF draft
+//
+//   - Keys without quotes are accepted, since most clients send those. abc, "abc" and "abc";v=1 are
+//     one key.
+//   - A concurrent duplicate waits before it gets 409, unless [Policy.Wait] is negative.
+//   - Error responses are replayed only under ClaimFirst with KeepFailed.
 package idemhttp

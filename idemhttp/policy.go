@@ -47,11 +47,11 @@ type Policy struct {
 	// hours.
 	Keep time.Duration
 
-	// Wait is how long a duplicate waits for the first request, before it is answered 409.
+	// Wait is how long a duplicate waits for the first request, before it gets 409.
 	// Default 5 seconds; if it is negative, duplicates don't wait.
 	Wait time.Duration
 
-	// NoReplay stores no responses. A repeat of work that is done is answered 409.
+	// NoReplay stores no responses. A duplicate of work that is done gets 409.
 	NoReplay bool
 
 	// MaxBody and MaxAnswer are the most bytes that the body of a request and of a stored
@@ -68,7 +68,9 @@ type Policy struct {
 
 	// Observe is called for each request that isn't a GET, HEAD, OPTIONS or TRACE, after
 	// it was answered. It is there for metrics. The reason of an event is that of its
-	// [Problem], the status of a handler that failed, "error" or "panic". Its ID is the key.
+	// [Problem], the status of a handler that failed, "error" or "panic". The reason "error" means
+	// that the handler left an error for gin or echo to render. The event's ID is the key: log it,
+	// but don't make it a label.
 	Observe func(context.Context, idem.Event)
 
 	// Logger gets the warnings and failures that somebody should look at. Default slog.Default().

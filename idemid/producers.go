@@ -46,6 +46,8 @@ func cloudEventID(source, id string) (string, error) {
 // Debezium reads the id of the outbox row that Debezium's outbox event router puts in the header
 // "id". The id is the same with Kafka Connect's default header converter and with its JSON
 // converter. Plain change events have no id.
+//
+// Outbox tables that share a topic need ids that don't overlap.
 func Debezium(m Message) (string, error) { return named("Debezium", debezium, m) }
 
 func debezium(m Message) (string, error) {
@@ -84,6 +86,9 @@ func massTransit(m Message) (string, error) {
 // Celery reads the id of a Celery task, with the task's name and its counts of retries and
 // replacements: Task.retry and Task.replace send new work under the old id. It reads protocol 2,
 // also in the envelope that Celery uses on SQS, and protocol 1 in JSON.
+//
+// Celery 5.2 doesn't send the count of replacements, so there a task must not replace itself with
+// one of the same name.
 func Celery(m Message) (string, error) { return named("Celery", celery, m) }
 
 func celery(m Message) (string, error) {

@@ -5,4 +5,8 @@
 //
 // The packages pgstore and sqlstore have the tables (NewOutbox), and each broker's adapter
 // has a [Publisher] (NewPublisher).
+//
+// In place of a relay, Debezium's outbox router can read the table, with route.by.field=topic,
+// table.field.event.key=msg_key and table.field.event.payload=body. The service then deletes the
+// rows itself. No test covers that setup.
 package idemoutbox

@@ -14,6 +14,31 @@ import (
 
 // Relay publishes the messages of an outbox, and deletes those that the broker has confirmed.
 // Every replica runs one. The one that holds the outbox's lease is active; the others stand by.
+//
+// The relay visits the keys in turn, and holds no connection while it publishes. A batch has the
+// first message of each key. If there is room, it takes up to 100 messages of a busy key, which are
+// published one after the other and deleted together, so a crash repeats all of them.
+//
+// # Failures
+//
+//   - A message that fails is retried after its backoff, and only its key waits. The same goes for a
+//     row that another transaction has locked.
+//   - If a batch takes over 250 ms, the relay continues with the other keys, so calls of Publish may
+//     overlap. Once a full batch of first attempts hangs, all new messages wait for Timeout.
+//   - If Publish panics or returns a wrong number of results, all messages of that call are retried.
+//     If they keep failing together, the relay splits them at random to isolate the cause.
+//   - A call of the Store is abandoned after 10 seconds, and a repeated call after 30.
+//   - After 30 seconds without progress in the Publisher, the Store or Observe, the relay frees its
+//     lease for two polls, so that a standby can try.
+//
+// # Many failing keys
+//
+// Each key with messages behind a failed one costs a few index lookups, so with tens of thousands
+// of such keys a visit of all keys can take seconds. Busy keys and the keys of the newest messages
+// are served meanwhile, and any other key waits for its turn.
+//
+// While all retries fail, the relay sends one batch of them for each PollInterval, so a large
+// backlog stretches the backoffs. The messages that began to fail most recently go first.
 type Relay struct {
 	Store     Store
 	Publisher Publisher

@@ -8,6 +8,9 @@ import (
 
 // Store is an outbox as its [Relay] sees it. Services don't call these methods. Test an
 // implementation with idemtest.TestOutbox.
+//
+// A wrapper around a Store must pass on the context, and keep each record's Stamp and Position. If
+// it leaves a record out of a page, the later messages of that key wait.
 type Store interface {
 	// Name tells the outbox from others in the same database.
 	Name() string

@@ -53,9 +53,9 @@ type ClaimFirst struct {
 	// calls need time limits of their own.
 	//
 	// What the work returns together with an error is kept and replayed like any other
-	// result. If it returns an error alone, panics, or dies with its process, nobody knows
-	// how far it came. Then Run returns ErrRunning for up to a lease, and after that
-	// ErrInterrupted, until somebody has found out and calls Forget of the Store. All
+	// result. If it returns an error alone, panics, or dies with its process, its outcome is
+	// unknown. Then Run returns ErrRunning for up to a lease, and after that
+	// ErrInterrupted, until an operator removes the claim with Forget of the Store. All
 	// replicas must use the same keep. [Interrupted] lists these claims.
 	KeepFailed bool
 

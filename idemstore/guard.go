@@ -30,6 +30,16 @@ const (
 // The claims of a process that dies end after a lease, and its messages run elsewhere. While
 // the store fails, each process goes on with its own memory and what it can still read there,
 // unless [FailClosed] is set.
+//
+// These cases are rare, and concern an outage of the store:
+//
+//   - Without FailClosed, a duplicate that was already waiting for another replica runs after a lease.
+//   - A full Redis still deletes, so a retry releases its claim and gets no new one. Without
+//     FailClosed, a waiting duplicate can then run beside the retry.
+//   - Claims can expire in an outage that is longer than half a lease. A replica that was idle during
+//     the whole outage doesn't know of it, and may run a duplicate in the two seconds after it.
+//   - A store that hung may write claims after their calls have timed out. Those messages wait for
+//     one lease.
 type Guard struct {
 	store      Store
 	name       string

@@ -35,13 +35,18 @@ func MessageID(consumer string, id idem.Identity) ID {
 // Don't call Ack in handle: if the commit then fails, the message is lost. With sqlstore, a
 // handler that outlasts its context is rolled back, whatever it returns.
 //
+// The store warns of a handler that never uses its transaction. A call of Enqueue is such a use, so
+// there is no warning for a handler that enqueues an event and writes through the pool.
+//
 // A duplicate doesn't run, and is reported as skipped. A message without an id runs each time, and
 // the first one is logged.
 //
 // A message that is running elsewhere, or whose claim can't be written, is retried without using up
 // MaxAttempts. So are the first two runs of a message that lose their connection, and the first 100
 // that end in a serialization failure, a deadlock, a lock timeout or a timeout of Enqueue, unless
-// the handler has outlasted its context.
+// the handler has outlasted its context. Each process keeps these counts for an hour. No attempt is
+// used either if Enqueue lacks its table or a privilege, or if the database has become read-only.
+// Wrap the database's errors with %w, since a conflict is recognized only by its error.
 //
 // The consumer's name is part of each claim, so keep it. Claims and window are those of the
 // store's First: a service can switch between the two.

@@ -14,6 +14,12 @@ import (
 // Store keeps claims in a table of a PostgreSQL database, version 14 or newer. It is an
 // [idemstore.Store], and [Store.InTx] makes a claim part of the work's own transaction.
 // Any number of goroutines may use it.
+//
+// Under a shared guard, concurrent claims and completions share a statement and a commit, so a small
+// pool is enough. No call returns before its commit. If such a group fails, or waits 10 ms for a
+// locked row, each of its calls is repeated alone. A query tracer sees a group under the context of
+// its first call. A pool with a PrepareConn or BeforeAcquire hook gets no groups, since the hook may
+// depend on the caller.
 type Store struct {
 	pool    *pgxpool.Pool
 	conns   int32 // the most that the pool may have

@@ -24,6 +24,14 @@ type Outbox struct {
 // NewOutbox returns the outbox of that name in the connection's default schema;
 // [Store.Outbox] is for other schemas. Outboxes share their tables, and each name has its own
 // relay. NewOutbox doesn't connect: call [Outbox.Migrate] before the first use.
+//
+// Give the outbox a pool with several connections. With lib/pq and the MySQL driver, a call that
+// has timed out can keep its place in the pool until the operating system ends the connection. On
+// SQLite, share one connection with the handlers, and keep transactions well under a second.
+//
+// On MySQL, leave innodb_stats_auto_recalc on: without current statistics the relay can't skip a
+// key's long queue. With autocommit=0, a relay that freezes before its COMMIT blocks the takeover
+// until its connection ends.
 func NewOutbox(db *sql.DB, dialect Dialect, name string, opts ...idemoutbox.Option) *Outbox {
 	return New(db, dialect).Outbox(name, opts...)
 }
