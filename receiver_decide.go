@@ -46,7 +46,7 @@ type situation struct {
 	failed        bool    // a run has failed
 	duplicate     bool    // the latest run has returned ErrDuplicate
 	rejected      bool    // a run has asked for Reject, or was the last that MaxAttempts allows
-	failedTooLong bool    // MaxAttempts is set, and failures have counted for half of HoldTimeout
+	failedTooLong bool    // MaxAttempts is set, and it has failed with ordinary errors for half of HoldTimeout
 }
 
 // beforeRun decides about a delivery that has arrived, or has waited for something.

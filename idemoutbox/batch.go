@@ -122,9 +122,9 @@ func (b *batch) addResult(ctx context.Context, rec *Record, err error, elapsed t
 	b.failures = append(b.failures, Failure{Seq: e.Seq, Attempts: e.Attempt, Error: fmt.Sprint(e.Err), Park: e.Result == Parked})
 }
 
-// scheduleRetries sets the backoffs. If the batch has failed again as a whole, a random half of
-// it misses the next scan. One message may be the cause, by a panic or by using up the deadline,
-// and with equal backoffs the others would share its batch forever.
+// scheduleRetries sets the backoffs. If the whole batch has failed again, one message may be the
+// cause, by a panic or by using up the deadline. With equal backoffs the other messages would share
+// its batch forever, so each message is delayed past the next scan with a probability of one half.
 func (b *batch) scheduleRetries(ctx context.Context) {
 	r := b.relay
 	split := len(b.published) == 0 && len(b.failures) > 1
