@@ -1,0 +1,62 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"gorm.io/gorm"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/adapters/idemamqp"
+	"github.com/idem-go/idem/idemoutbox"
+)
+
+type order struct {
+	ID    string `json:"id"`
+	Cents int64  `json:"cents"`
+}
+
+type bill struct {
+	ID      int64  `json:"id"`
+	OrderID string `json:"order_id"`
+	Cents   int64  `json:"cents"`
+}
+
+type billing struct {
+	orm    *gorm.DB
+	events idemoutbox.Enqueuer
+	topic  string
+}
+
+// handle writes the bill of an order and its event. If it returns an error, both are rolled back.
+func (b *billing) handle(ctx context.Context, d *idemamqp.Delivery) error {
+	o, err := decode(d)
+	if err != nil {
+		return idem.WithOutcome(err, idem.Reject) // another attempt can't help
+	}
+	row := bill{OrderID: o.ID, Cents: o.Cents}
+	if err := session(ctx, b.orm).Create(&row).Error; err != nil {
+		return err
+	}
+	body, err := json.Marshal(row)
+	if err != nil {
+		return err
+	}
+	return b.events.Enqueue(ctx, idemoutbox.Message{Topic: b.topic, Key: o.ID, Body: body})
+}
+
+func decode(d *idemamqp.Delivery) (order, error) {
+	var o order
+	if d.Msg().MessageId == "" { // the inbox could not find its duplicates
+		return o, errors.New("the order has no message id")
+	}
+	if err := json.Unmarshal(d.Msg().Body, &o); err != nil {
+		return o, fmt.Errorf("not an order: %w", err)
+	}
+	if o.ID == "" || o.Cents < 1 {
+		return o, fmt.Errorf("the order has the id %q and %d cents, but needs an id and at least 1 cent", o.ID, o.Cents)
+	}
+	return o, nil
+}
