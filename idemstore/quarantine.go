@@ -1,0 +1,243 @@
+package idemstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/logging"
+)
+
+// ErrQuarantined is wrapped by the error with which [Quarantine] rejects a message.
+var ErrQuarantined = errors.New("idemstore: the message is quarantined: its process died twice while it ran alone")
+
+// Quarantine ends the crash loop of a message that kills its process, as by running out of memory.
+// It returns the Handle of an [idem.Receiver]. It goes outermost, around [Inbox] or a batch. The
+// store has to outlive the process, and all replicas need the same store and consumer name.
+//
+// While handle runs, a redelivered message has a mark in the store. A message whose mark was left
+// behind by a dead process is a suspect, and runs alone until it is acked or rejected. After two
+// deaths alone it is rejected with [ErrQuarantined] and its marks are removed, so that a redrive
+// runs. If it can't be rejected, it stays unsettled and doesn't run until its marks expire, after a day.
+//
+// A mark is evidence, not proof: a release that crashes on every message gets good messages
+// rejected. So the queue needs a place for dead letters.
+//
+// A first delivery costs no call of the store, and a redelivery two. Where the delivery is no
+// [idem.RedeliveryReporter], as on Kafka, every message counts as redelivered. A message runs
+// without a mark while the store is down, and if it has neither an id nor a redelivery key.
+//
+// Waiting for a suspect, or for a run in another process, uses up no attempt. The time waited is
+// added to the deadline of [idem.Receiver.Timeout]; the end of Drain doesn't cut that added time short.
+func Quarantine[D idem.Delivery](store Store, consumer string, handle func(context.Context, D) error, opts ...QuarantineOption) func(context.Context, D) error {
+	q := &quarantine[D]{consumer: consumer, handle: handle}
+	q.options = quarantineOptions{lease: defaultQuarantineLease, maxRun: defaultQuarantineMaxRun, lock: new(QuarantineLock)}
+	for _, opt := range opts {
+		opt(&q.options)
+	}
+	q.marks = markStore{store: store, lease: q.options.lease, log: q.log}
+	if err := q.validate(); err != nil {
+		// A wrong set-up must not send good messages to the dead letters.
+		return func(context.Context, D) error { return idem.Transient(err) }
+	}
+	return q.receive
+}
+
+const (
+	// fatalMarks are those of one death among other messages, and of two deaths alone.
+	fatalMarks = 3
+	// rejectTimeout equals the Receiver's limit for a call of the broker.
+	rejectTimeout = 30 * time.Second
+	// rejectionPause lets an adapter's ack or commit reach the broker before the next suspect can
+	// kill the process. Otherwise the rejected message would come back without its marks.
+	rejectionPause = time.Second
+)
+
+type quarantine[D idem.Delivery] struct {
+	consumer        string
+	handle          func(context.Context, D) error
+	options         quarantineOptions
+	marks           markStore
+	missingIDLogged atomic.Bool
+}
+
+// candidate is a delivery during one call of the Handle.
+type candidate[D idem.Delivery] struct {
+	delivery  D
+	arrived   time.Time
+	id        idem.Identity // by which it is marked; empty if it gets no mark
+	leftovers []Claim       // its marks from dead processes; with any, it is a suspect
+}
+
+func (m *candidate[D]) isSuspect() bool { return len(m.leftovers) > 0 }
+
+func (q *quarantine[D]) receive(ctx context.Context, d D) error {
+	m := &candidate[D]{delivery: d, arrived: time.Now(), id: q.markedID(ctx, d)}
+	if marked, err := q.runUnlessMarked(ctx, m); !marked {
+		return err
+	}
+	leftovers, err := q.marks.leftovers(ctx, q.markIDs(m))
+	switch m.leftovers = leftovers; {
+	case errors.Is(err, ErrRunning):
+		return q.runningElsewhere()
+	case err != nil: // the store is down
+		m.id = idem.Identity{}
+	case len(leftovers) == fatalMarks:
+		return q.reject(ctx, m)
+	}
+	if marked, err := q.runUnlessMarked(ctx, m); !marked {
+		return err
+	}
+	return q.runningElsewhere()
+}
+
+// markedID returns the empty Identity for a message that gets no mark.
+func (q *quarantine[D]) markedID(ctx context.Context, d idem.Delivery) idem.Identity {
+	if r, ok := d.(idem.RedeliveryReporter); ok && !r.Redelivered() {
+		return idem.Identity{}
+	}
+	id, err := d.Identity()
+	if err != nil { // the handler or the guard reports it
+		id.ID = ""
+	}
+	if keyer, ok := d.(idem.RedeliveryKeyer); ok && id.ID == "" {
+		id.ID = keyer.RedeliveryKey()
+	}
+	if id.ID == "" && !q.missingIDLogged.Swap(true) {
+		q.log(ctx, slog.LevelWarn, "a message has no id, so Quarantine can't find out whether it kills the process; see docs/ids.md",
+			"queue", id.Destination)
+	}
+	return id
+}
+
+func (q *quarantine[D]) markIDs(m *candidate[D]) []ID {
+	ids := make([]ID, fatalMarks)
+	for n := range ids {
+		ids[n] = markID(q.consumer, m.id, n)
+	}
+	return ids
+}
+
+// runUnlessMarked waits for the message's turn, writes its next mark, and calls the handler. It
+// reports whether that mark exists already: then the handler isn't called.
+//
+// The mark lasts only while the lock is held. So a message that merely waits isn't blamed for a
+// death, and neither is one that has finished.
+func (q *quarantine[D]) runUnlessMarked(ctx context.Context, m *candidate[D]) (marked bool, err error) {
+	unlock, err := q.awaitTurn(ctx, m)
+	if err != nil {
+		return false, err
+	}
+	defer unlock()
+	unmark, marked := q.marks.place(ctx, markID(q.consumer, m.id, len(m.leftovers)), q.options.maxRun)
+	if marked {
+		return true, nil
+	}
+	defer unmark()
+	if err := mayBegin(ctx, m.delivery); err != nil {
+		return false, err
+	}
+
+	overlong := time.AfterFunc(q.options.maxRun, func() {
+		unmark()
+		unlock()
+	})
+	defer overlong.Stop()
+	err = q.callHandler(ctx, m, unmark)
+	if m.isSuspect() && isFinished(m.delivery, err) { // a run that failed may not have reached the fatal code
+		unmark()
+		q.marks.remove(ctx, m.leftovers...)
+	}
+	return false, err
+}
+
+func (q *quarantine[D]) callHandler(ctx context.Context, m *candidate[D], unmark func()) error {
+	if m.isSuspect() {
+		q.log(ctx, slog.LevelWarn, "a process died while this message ran, so it runs alone",
+			"deaths", len(m.leftovers), "queue", m.id.Destination, "id", m.id.ID)
+	}
+	ctx, cancel := withOvertime(ctx, m.delivery, time.Since(m.arrived))
+	defer cancel()
+	if m.id.ID != "" {
+		// After Drain the process exits even if the handler goes on, and that is no death.
+		defer afterCancel(ctx, unmark)()
+	}
+	return q.handle(ctx, m.delivery)
+}
+
+// reject settles the delivery itself, since the marks have to stay until that has succeeded.
+func (q *quarantine[D]) reject(ctx context.Context, m *candidate[D]) error {
+	unlock, err := q.awaitTurn(ctx, m)
+	if err != nil {
+		return err
+	}
+	var pause time.Duration
+	defer func() { time.AfterFunc(pause, unlock) }()
+	if err := mayBegin(ctx, m.delivery); err != nil {
+		return err
+	}
+	rejectCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rejectTimeout)
+	defer cancel()
+	if err := m.delivery.Reject(rejectCtx, ErrQuarantined); err != nil {
+		q.log(ctx, slog.LevelError, "a message that kills the process can't be rejected, so it stays unsettled",
+			"error", err, "queue", m.id.Destination, "id", m.id.ID)
+		return idem.Transient(fmt.Errorf("%w, but it can't be rejected: %w", ErrQuarantined, err))
+	}
+	q.marks.remove(ctx, m.leftovers...)
+	pause = rejectionPause
+	return idem.WithOutcome(ErrQuarantined, idem.Reject)
+}
+
+// awaitTurn takes the lock, which a suspect shares with no other message.
+func (q *quarantine[D]) awaitTurn(ctx context.Context, m *candidate[D]) (unlock func(), err error) {
+	lost := context.Background()
+	if d, ok := idem.Delivery(m.delivery).(idem.WaitLimiter); ok {
+		lost = d.WaitContext()
+	}
+	turn := q.options.lock.request(m.isSuspect())
+	select {
+	case <-turn.granted:
+		return turn.release, nil
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	case <-lost.Done():
+		err = errDeliveryLost
+	}
+	turn.release()
+	return nil, notBegun(err)
+}
+
+var errDeliveryLost = errors.New("the broker has taken the message back")
+
+// mayBegin returns an error if the run was called off while it waited.
+func mayBegin(ctx context.Context, d idem.Delivery) error {
+	switch {
+	case ctx.Err() != nil:
+		return notBegun(context.Cause(ctx))
+	case d.Lost():
+		return notBegun(errDeliveryLost)
+	}
+	return nil
+}
+
+func notBegun(cause error) error {
+	return idem.Transient(fmt.Errorf("idemstore: the handler wasn't called, since the message waited in Quarantine: %w", cause))
+}
+
+func (q *quarantine[D]) runningElsewhere() error {
+	return idem.Transient(fmt.Errorf("%w, or its process has died within the last %v", ErrRunning, q.options.lease))
+}
+
+// isFinished reports whether the message leaves the queue after a run that returned err.
+func isFinished(d idem.Delivery, err error) bool {
+	outcome := resultOf(d, err).outcome
+	return outcome == idem.Ack || outcome == idem.Reject || d.Settled() == idem.Ack
+}
+
+func (q *quarantine[D]) log(ctx context.Context, level slog.Level, text string, attrs ...any) {
+	logging.Log(ctx, q.options.logger, level, "idemstore: "+text, append(attrs, "consumer", q.consumer)...)
+}
