@@ -1,3 +1,6 @@
-// Package idemtest tests guards, adapters, publishers, dead-letter queues, stores and runners
-// against the promises of their interfaces.
+// Package idemtest has two uses. A service tests its handlers with it: [DB] and [Outbox] stand in
+// for a database, and [TestHandler] finds writes outside the transaction. See docs/testing.md.
+//
+// Authors of guards, adapters, publishers, dead-letter queues, stores and runners test them with
+// the other functions, against the promises of their interfaces.
 package idemtest

@@ -21,6 +21,23 @@ import (
 
 const workers = 8
 
+// biller names no driver, so it can be tested without a server.
+type biller struct {
+	save   func(ctx context.Context, order []byte) error
+	events idemoutbox.Enqueuer
+	topic  string
+}
+
+// handle writes a bill and its event, both in the transaction of ctx.
+func (b biller) handle(ctx context.Context, d *idemamqp.Delivery) error {
+	if err := b.save(ctx, d.Msg().Body); err != nil {
+		return err
+	}
+	return b.events.Enqueue(ctx, idemoutbox.Message{Topic: b.topic, Key: customer(d), Body: d.Msg().Body})
+}
+
+func customer(d *idemamqp.Delivery) string { return d.Header("customer") }
+
 // serve bills the orders of one queue, and announces each bill in another, until ctx ends.
 func serve(ctx context.Context, databaseURL, amqpURL, orders, billed string) error {
 	pool, err := openPool(ctx, databaseURL, workers) // each handler holds a connection
@@ -38,14 +55,9 @@ func serve(ctx context.Context, databaseURL, amqpURL, orders, billed string) err
 		return err
 	}
 
-	events := outbox.Enqueuer(pool) // writes in the handler's transaction
-	customer := func(d *idemamqp.Delivery) string { return d.Header("customer") }
-	handle := idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", func(ctx context.Context, d *idemamqp.Delivery) error {
-		if err := writeBill(ctx, pgstore.DB(ctx, pool), d.Msg().Body); err != nil {
-			return err
-		}
-		return events.Enqueue(ctx, idemoutbox.Message{Topic: billed, Key: customer(d), Body: d.Msg().Body})
-	})
+	save := func(ctx context.Context, order []byte) error { return writeBill(ctx, pgstore.DB(ctx, pool), order) }
+	billing := biller{save: save, events: outbox.Enqueuer(pool), topic: billed}
+	handle := idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", billing.handle)
 	receiver := &idemamqp.Receiver{Handle: handle, Group: customer, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 
 	dial := func() (*amqp.Connection, error) { return amqp.Dial(amqpURL) }
@@ -77,13 +89,25 @@ func writeBill(ctx context.Context, tx pgstore.DBTX, order []byte) error {
 		<-slowMayEnd
 		return nil
 	}
-	_, err := tx.Exec(ctx, "SELECT $1::text::int", string(order))
+	_, err := tx.Exec(ctx, "INSERT INTO bills VALUES ($1::text::int)", string(order))
 	return err
+}
+
+// newBillingDatabase returns the URL of a database with the table of writeBill, and a pool on it.
+func newBillingDatabase(t *testing.T) (string, *pgxpool.Pool) {
+	databaseURL := newDatabase(t)
+	pool, err := openPool(t.Context(), databaseURL, 2)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	_, err = pool.Exec(t.Context(), "CREATE TABLE bills (cents int)")
+	require.NoError(t, err)
+	return databaseURL, pool
 }
 
 func TestTheManualsWiring(t *testing.T) {
 	t.Parallel()
-	ctx, databaseURL, orders, billed := t.Context(), newDatabase(t), newQueue(t), newQueue(t)
+	databaseURL, pool := newBillingDatabase(t)
+	ctx, orders, billed := t.Context(), newQueue(t), newQueue(t)
 	background(t, func(ctx context.Context) error { return serve(ctx, databaseURL, amqpURL, orders.name, billed.name) })
 
 	for i := range 40 {
@@ -97,9 +121,6 @@ func TestTheManualsWiring(t *testing.T) {
 		<-slowBegun
 		t.Cleanup(func() { slowMayEnd <- struct{}{} })
 	}
-	pool, err := openPool(ctx, databaseURL, 1)
-	require.NoError(t, err)
-	defer pool.Close()
 	require.NoError(t, pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
 		return pgstore.NewOutbox(pool, "billing").Enqueue(ctx, tx, idemoutbox.Message{Topic: billed.name})
 	}))
@@ -108,7 +129,8 @@ func TestTheManualsWiring(t *testing.T) {
 
 func TestTheManualsWiringKeepsACustomersOrder(t *testing.T) {
 	t.Parallel()
-	databaseURL, orders, billed := newDatabase(t), newQueue(t), newQueue(t)
+	databaseURL, _ := newBillingDatabase(t)
+	orders, billed := newQueue(t), newQueue(t)
 	background(t, func(ctx context.Context) error { return serve(ctx, databaseURL, amqpURL, orders.name, billed.name) })
 
 	const count = 40

@@ -51,9 +51,12 @@ func newName() string { return "idem_" + strings.ToLower(rand.Text()[:12]) }
 // openPostgres returns a pool whose tables are in a schema of the test's.
 func openPostgres(t *testing.T) *sql.DB { return openPostgresWith(t, func(*pgx.ConnConfig) {}) }
 
+func postgresDSN() string {
+	return cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable")
+}
+
 func openPostgresWith(t testing.TB, change func(*pgx.ConnConfig)) *sql.DB {
-	dsn := cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable")
-	config, err := pgx.ParseConfig(dsn)
+	config, err := pgx.ParseConfig(postgresDSN())
 	require.NoError(t, err)
 	admin := stdlib.OpenDB(*config)
 	if err := admin.PingContext(t.Context()); err != nil {

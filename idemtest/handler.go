@@ -1,0 +1,97 @@
+package idemtest
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
+)
+
+// handlerTimeout ends a handler that waits for a lock or a connection of its own transaction.
+const handlerTimeout = 30 * time.Second
+
+var errCommitFailed = errors.New("idemtest: the commit has failed, as planned")
+
+// NewDelivery returns the delivery of a message with that id, for a handler that takes an
+// [idem.Delivery] or an [idem.AutoAck]. For a handler that takes an adapter's Delivery, call the
+// NewDelivery of that adapter, which needs no broker either.
+func NewDelivery[M any](id string, msg M) *idem.AutoAck[M] {
+	return idem.NewAutoAck(msg, func(M) idem.Identity { return idem.IDAt(id, "idemtest") })
+}
+
+// TestHandler checks that a handler for [idemstore.Inbox] writes only in its transaction. It
+// delivers d three times: the first commit fails, the redelivery succeeds, and the third is a
+// duplicate. A write outside the transaction survives the failed commit, and so shows as a second
+// row. TestHandler also reports a handler that acks before the commit.
+//
+// The runner is a [DB], or InTx of pgstore or sqlstore on a migrated test database. Pass the
+// handler itself, not the result of Inbox, and a message that has an id and succeeds. The function
+// count returns a number that the handler raises, such as that of the rows in its tables. It must
+// see only committed rows, and nothing else may change them meanwhile.
+//
+// Each call uses a new consumer name, so the same message can be checked again on one database.
+func TestHandler[D idem.Delivery](t testing.TB, runner idemstore.Runner, handle func(context.Context, D) error, d D, count func() int) {
+	t.Helper()
+	if runner == nil || handle == nil || count == nil {
+		t.Fatalf("TestHandler needs a runner, a handler and a count, but one of them is nil")
+	}
+	if id, err := d.Identity(); id.ID == "" || err != nil {
+		t.Fatalf("the delivery needs an id, by which its duplicate is found, but Identity returned %+v, %v", id, err)
+	}
+	consumer := "idemtest-" + rand.Text()
+	deliver := func(runner idemstore.Runner) error {
+		ctx, cancel := context.WithTimeout(t.Context(), handlerTimeout)
+		defer cancel()
+		quiet := idemstore.WithInboxLogger(slog.New(slog.DiscardHandler))
+		return idemstore.Inbox(runner, consumer, handle, idemstore.WithInboxWindow(time.Hour), quiet)(ctx, d)
+	}
+	before := count()
+
+	if err := deliver(failingCommit{runner}); !errors.Is(err, errCommitFailed) {
+		t.Fatalf("the first delivery failed before its commit: %v\n"+
+			"If that is a timeout or a locked database, a write outside the transaction may have waited for the transaction.", err)
+	}
+	if d.Settled() != idem.Unsettled {
+		t.Fatalf("the handler acked its message before the commit, so a failed commit loses the message; return nil instead")
+	}
+	kept := count() - before
+	if kept != 0 {
+		t.Errorf("the handler writes outside its transaction: the count changed by %d although the commit failed. "+
+			"Write through the transaction in the handler's context, not through the pool", kept)
+	}
+
+	if err := deliver(runner); err != nil {
+		t.Fatalf("the redelivery after the failed commit returned %v; want nil", err)
+	}
+	handled := count() - before
+	switch {
+	case kept != 0:
+		t.Errorf("after the redelivery, one message has changed the count by %d", handled)
+	case handled == 0:
+		t.Errorf("the message was handled, but the count is still %d; it must count what the handler writes", before)
+	}
+
+	if err := deliver(runner); !errors.Is(err, idem.ErrDuplicate) {
+		t.Errorf("the duplicate returned %v; want it to be skipped", err)
+	}
+	if more := count() - before - handled; more != 0 {
+		t.Errorf("the duplicate changed the count by %d; want 0", more)
+	}
+}
+
+// failingCommit rolls back work that has succeeded, which is all that a failed commit leaves.
+type failingCommit struct{ idemstore.Runner }
+
+func (r failingCommit) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, do work) (*idemstore.Record, error) {
+	return r.Runner.Run(ctx, c, keep, func(ctx context.Context) ([]byte, error) {
+		if _, err := do(ctx); err != nil {
+			return nil, err
+		}
+		return nil, errCommitFailed
+	})
+}
