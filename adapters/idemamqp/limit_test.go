@@ -160,7 +160,7 @@ func TestADeclaredQueueSurvivesRestartsAndALongOutage(t *testing.T) {
 	assert.Zero(t, q.state(q.dead).Messages)
 }
 
-// The README's way out: with a prefetch of 1, only the message that kills the process is counted.
+// With a prefetch of 1, only the message that kills the process is counted.
 func TestAPrefetchOfOneSinglesOutAMessageThatKillsTheProcess(t *testing.T) {
 	t.Parallel()
 	q := newBareQueue(t)
