@@ -47,7 +47,8 @@ func newPool[D Delivery](ctx context.Context, r *Receiver[D], workers int) *pool
 		overtaken: r.logOvertaken,
 	}
 	p.stopCtx, p.stop = context.WithCancel(ctx)
-	p.handlerCtx, p.cancelHandlers = context.WithCancel(context.WithoutCancel(ctx))
+	values := context.WithValue(context.WithoutCancel(ctx), settingsKey{}, consumeSettings{workers: workers, logger: r.Logger})
+	p.handlerCtx, p.cancelHandlers = context.WithCancel(values)
 	go p.watch()
 	return p
 }

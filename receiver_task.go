@@ -217,6 +217,9 @@ func (t *task[D]) callHandler() (err error) {
 	// The claim was checked a moment ago, and the clock is the greatest cost of a message.
 	t.run = run{number: t.run.number + 1, started: t.claim.checked}
 	ctx, scope := revocable.Begin(t.handlerCtx, t.revocation(), t.r.Timeout)
+	if t.failures.runs > 0 {
+		ctx = markRetry(ctx)
+	}
 	t.extension.BeginRun(t.run.started)
 	t.r.monitor().startRun(&t.activity, t.run.started)
 	defer func() {

@@ -87,12 +87,7 @@ func (b *Batcher[In, Out]) Do(ctx context.Context, item In) (Out, error) {
 	if ctx.Err() != nil {
 		return zero, notSent(ctx)
 	}
-	c := &call[In, Out]{ctx: ctx, item: item, queuedAt: time.Now(), done: make(chan struct{})}
-	b.mu.Lock()
-	b.queue = append(b.queue, c)
-	b.dispatchLocked()
-	b.mu.Unlock()
-
+	c := b.enqueue(ctx, item)
 	select {
 	case <-c.done:
 	case <-ctx.Done():
@@ -101,26 +96,38 @@ func (b *Batcher[In, Out]) Do(ctx context.Context, item In) (Out, error) {
 	case <-c.done: // a result is worth more than the context's error
 		return c.result.Value, c.result.Err
 	default:
-		return zero, b.abandon(c)
 	}
+	if b.abandon(c) {
+		return zero, notSent(ctx)
+	}
+	return zero, ctx.Err()
+}
+
+func (b *Batcher[In, Out]) enqueue(ctx context.Context, item In) *call[In, Out] {
+	c := &call[In, Out]{ctx: ctx, item: item, queuedAt: time.Now(), done: make(chan struct{})}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.queue = append(b.queue, c)
+	b.dispatchLocked()
+	return c
 }
 
 func notSent(ctx context.Context) error { return fmt.Errorf("%w: %w", ErrNotSent, ctx.Err()) }
 
-// abandon lets go of a call whose context has ended, and returns its error.
-func (b *Batcher[In, Out]) abandon(c *call[In, Out]) error {
+// abandon lets go of a call whose context has ended, and reports whether it was still queued.
+func (b *Batcher[In, Out]) abandon(c *call[In, Out]) (queued bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if c.request == nil {
 		i := slices.Index(b.queue, c)
 		b.queue = slices.Delete(b.queue, i, i+1)
-		return notSent(c.ctx)
+		return true
 	}
 	c.request.waiting--
 	if c.request.waiting == 0 {
 		c.request.cancel()
 	}
-	return c.ctx.Err()
+	return false
 }
 
 // dispatchLocked starts a request if one is due.

@@ -1,0 +1,33 @@
+package batch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+)
+
+// ErrAgain is the result of a message that was rolled back for the sake of another. idem.Batch
+// passes it to the handler again at once.
+var ErrAgain = errors.New("another message of the batch has failed")
+
+// WrongLength returns the error for an idem.BatchErrors that doesn't fit its batch.
+func WrongLength(results, messages int) error {
+	return fmt.Errorf("idem: BatchErrors has %d results, must have %d: one for each message", results, messages)
+}
+
+// Queue gathers items as a [Batcher] does, for a function that hands out the results itself.
+type Queue[T any] struct{ batcher *Batcher[T, struct{}] }
+
+// NewQueue returns a Queue that passes its items to run, which owns the slice.
+func NewQueue[T any](limits Limits, run func([]T)) *Queue[T] {
+	return &Queue[T]{New(limits, func(_ context.Context, items []T) ([]Result[struct{}], error) {
+		run(items)
+		return make([]Result[struct{}], len(items)), nil
+	})}
+}
+
+// Add queues an item. withdraw takes it out again, and reports false if run has got it already.
+func (q *Queue[T]) Add(item T) (withdraw func() bool) {
+	c := q.batcher.enqueue(context.Background(), item)
+	return func() bool { return q.batcher.abandon(c) }
+}
