@@ -18,6 +18,9 @@ func WithID(ctx context.Context, id ID) context.Context {
 	return context.WithValue(ctx, idKey{}, id)
 }
 
+// withoutID returns a context whose [IDFrom] is empty.
+func withoutID(ctx context.Context) context.Context { return context.WithValue(ctx, idKey{}, nil) }
+
 // IDFrom returns the ID of the claim whose work ctx belongs to, in the form of a UUID.
 // It is the same for every run, so the work passes it on as the idempotency key of a
 // call elsewhere. Otherwise it is empty: the handler of a message passes on the message's id

@@ -30,13 +30,6 @@ type failureCounts struct {
 	key                        messageKey // keeps a delivery alive, so that no other gets its address and its counts
 }
 
-// handlerRun is how far a transaction's handler came.
-type handlerRun struct {
-	called  bool
-	expired bool // its context had ended when it returned
-	took    time.Duration
-}
-
 // classify returns the error of a message's failed transaction, as [idem.Transient] if it is to use
 // no attempt.
 func (f *freeRetries) classify(d idem.Delivery, claim ID, run handlerRun, err error) error {
@@ -75,10 +68,12 @@ func (f *freeRetries) add(key messageKey, more failureCounts) failureCounts {
 
 // forget drops the counts of a message that is done.
 func (f *freeRetries) forget(d idem.Delivery, claim ID) {
-	if f.counts.Len() > 0 {
+	if !f.isEmpty() {
 		f.counts.Forget(keyOf(d, claim))
 	}
 }
+
+func (f *freeRetries) isEmpty() bool { return f.counts.Len() == 0 }
 
 // messageKey recognizes a message in its next run. One of its fields is set.
 type messageKey struct {

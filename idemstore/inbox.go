@@ -51,15 +51,18 @@ func MessageID(consumer string, id idem.Identity) ID {
 // The consumer's name is part of each claim, so keep it. Claims and window are those of the
 // store's First: a service can switch between the two.
 func Inbox[D idem.Delivery](runner Runner, consumer string, handle func(context.Context, D) error, opts ...InboxOption) func(context.Context, D) error {
-	in := &inbox[D]{runner: runner, consumer: consumer, handle: handle}
-	in.options.window = defaultInboxWindow
-	if r, ok := runner.(windowed); ok {
-		in.options.window = r.Window()
+	in := newInbox(runner, consumer, opts)
+	if err := in.validate(handle != nil); err != nil {
+		return refuse[D](err)
 	}
-	for _, opt := range opts {
-		opt(&in.options)
+	return func(ctx context.Context, d D) error {
+		return in.receive(ctx, d, func(ctx context.Context) error { return handle(ctx, d) })
 	}
-	return in.receive
+}
+
+// refuse returns the Handle of a wrong set-up, which must not send good messages to the dead letters.
+func refuse[D idem.Delivery](err error) func(context.Context, D) error {
+	return func(context.Context, D) error { return idem.Transient(err) }
 }
 
 // defaultInboxWindow equals the default window of the SQL stores.
@@ -68,7 +71,7 @@ const defaultInboxWindow = 7 * 24 * time.Hour
 // windowed is a Runner that knows how long its store remembers messages.
 type windowed interface{ Window() time.Duration }
 
-// InboxOption configures an [Inbox].
+// InboxOption configures an [Inbox] or a [BatchInbox].
 type InboxOption func(*inboxOptions)
 
 type inboxOptions struct {
@@ -87,20 +90,32 @@ func WithInboxLogger(l *slog.Logger) InboxOption {
 	return func(o *inboxOptions) { o.logger = l }
 }
 
-type inbox[D idem.Delivery] struct {
+// inbox is what [Inbox] and [BatchInbox] share.
+type inbox struct {
 	runner          Runner
 	consumer        string
-	handle          func(context.Context, D) error
 	options         inboxOptions
 	retries         freeRetries
 	missingIDLogged atomic.Bool
 }
 
-func (in *inbox[D]) validate() error {
+func newInbox(runner Runner, consumer string, opts []InboxOption) *inbox {
+	in := &inbox{runner: runner, consumer: consumer}
+	in.options.window = defaultInboxWindow
+	if r, ok := runner.(windowed); ok {
+		in.options.window = r.Window()
+	}
+	for _, opt := range opts {
+		opt(&in.options)
+	}
+	return in
+}
+
+func (in *inbox) validate(hasHandler bool) error {
 	switch {
 	case in.runner == nil:
 		return fmt.Errorf("%w: the runner of inbox %q is nil", idem.ErrInvalidOption, in.consumer)
-	case in.handle == nil:
+	case !hasHandler:
 		return fmt.Errorf("%w: the handler of inbox %q is nil", idem.ErrInvalidOption, in.consumer)
 	case in.options.window <= 0:
 		return fmt.Errorf("%w: the window of inbox %q is %v, but must be greater than 0", idem.ErrInvalidOption, in.consumer, in.options.window)
@@ -108,25 +123,28 @@ func (in *inbox[D]) validate() error {
 	return nil
 }
 
-func (in *inbox[D]) receive(ctx context.Context, d D) error {
-	if err := in.validate(); err != nil {
-		return idem.Transient(err) // a wrong set-up must not send good messages to the dead letters
-	}
+func (in *inbox) identify(ctx context.Context, d idem.Delivery) (idem.Identity, error) {
 	id, err := d.Identity()
+	if err == nil && id.ID == "" && !in.missingIDLogged.Swap(true) {
+		in.log(ctx, slog.LevelWarn, id, "a message has no id, so its duplicates can't be found; see docs/ids.md")
+	}
+	return id, err
+}
+
+func (in *inbox) receive(ctx context.Context, d idem.Delivery, handle func(context.Context) error) error {
+	id, err := in.identify(ctx, d)
 	if err != nil {
 		return err
 	}
-	if id.ID == "" && !in.missingIDLogged.Swap(true) {
-		in.log(ctx, slog.LevelWarn, id, "a message has no id, so its duplicates can't be found; see docs/ids.md")
-	}
-
 	claim := Claim{ID: MessageID(in.consumer, id)}
-	var last handlerResult // a Runner may repeat the work
+	var (
+		run  handlerRun // the last, since a Runner may repeat the work
+		last handlerResult
+	)
 	duplicate, err := in.runner.Run(ctx, claim, in.options.window, func(workCtx context.Context) ([]byte, error) {
-		began := time.Now()
-		last = in.callHandler(ctx, workCtx, d)
-		last.run = handlerRun{called: true, expired: ctx.Err() != nil, took: time.Since(began)}
-		if last.outcome == idem.Ack {
+		var err error
+		run, err = callHandler(ctx, workCtx, handle)
+		if last = run.resultFor(d, err); last.outcome == idem.Ack {
 			return nil, nil
 		}
 		return nil, last.err
@@ -142,76 +160,25 @@ func (in *inbox[D]) receive(ctx context.Context, d D) error {
 	case last.outcome == idem.Ack && errors.Is(err, ErrLost):
 		in.log(ctx, slog.LevelWarn, id, "a handler outlasted its claim, so the message may have run elsewhere too")
 		return last.err
+	}
+	in.warnOfDamage(ctx, d, id, last.outcome, err)
+	if last.asksForRollback() {
+		return last.err
+	}
+	return in.retries.classify(d, claim.ID, run, err)
+}
+
+// warnOfDamage logs what the rollback of a failed transaction could not undo.
+func (in *inbox) warnOfDamage(ctx context.Context, d idem.Delivery, id idem.Identity, outcome idem.Outcome, err error) {
+	switch {
 	case errors.Is(err, ErrKept):
 		in.log(ctx, slog.LevelError, id, "a handler failed after work that can't be rolled back and won't run again", "error", err)
-	case d.Settled() == idem.Ack && last.outcome != idem.Postpone:
+	case d.Settled() == idem.Ack && outcome != idem.Postpone:
 		in.log(ctx, slog.LevelError, id, "a handler acked its message, and then its transaction failed: the message may be lost", "error", err)
 	}
-	if last.outcome != idem.Ack && last.outcome != idem.Unsettled {
-		return last.err // the handler asked for the rollback
-	}
-	return in.retries.classify(d, claim.ID, last.run, err)
 }
 
-// handlerResult is how a call of the handler ended.
-type handlerResult struct {
-	run     handlerRun
-	outcome idem.Outcome // Unsettled after a plain error
-	err     error
-}
-
-// callHandler lets the handler's context end with the Receiver's. That of sqlstore's work doesn't,
-// which would disable Receiver.Timeout.
-func (in *inbox[D]) callHandler(receiverCtx, workCtx context.Context, d D) handlerResult {
-	if underClaimFirst := workCtx.Value(markKey{}) != receiverCtx.Value(markKey{}); underClaimFirst {
-		return resultOf(d, in.handle(workCtx, d)) // nothing can be rolled back, and KeepFailed detaches on purpose
-	}
-	handlerCtx, cancel := endingWith(workCtx, receiverCtx)
-	defer cancel()
-	result := resultOf(d, in.handle(handlerCtx, d))
-	if unknownToRunner := handlerCtx.Err() != nil && workCtx.Err() == nil; unknownToRunner && result.outcome == idem.Ack {
-		// A statement may never have been sent, and the rest must not be committed without it.
-		return resultOf(d, fmt.Errorf("idemstore: the handler outlasted its context: %w", context.Cause(handlerCtx)))
-	}
-	return result
-}
-
-// endingWith returns a child of ctx that also has the deadline and the cancellation of other.
-func endingWith(ctx, other context.Context) (context.Context, context.CancelFunc) {
-	stopDeadline := func() {}
-	deadline, hasDeadline := other.Deadline()
-	if hasDeadline {
-		ctx, stopDeadline = context.WithDeadline(ctx, deadline)
-	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	stopWatching := context.AfterFunc(other, func() {
-		if !hasDeadline || time.Now().Before(deadline) { // else Err is to be DeadlineExceeded
-			cancel(context.Cause(other))
-		}
-	})
-	return ctx, func() {
-		stopWatching()
-		cancel(nil)
-		stopDeadline()
-	}
-}
-
-func resultOf(d idem.Delivery, err error) handlerResult {
-	if settled := d.Settled(); settled != idem.Unsettled && settled != idem.Ack {
-		err = idem.WithOutcome(err, settled)
-	}
-	result := handlerResult{err: err}
-	var chosen interface{ Outcome() idem.Outcome }
-	switch {
-	case err == nil:
-		result.outcome = idem.Ack
-	case errors.As(err, &chosen):
-		result.outcome = chosen.Outcome()
-	}
-	return result
-}
-
-func (in *inbox[D]) log(ctx context.Context, level slog.Level, id idem.Identity, text string, attrs ...any) {
+func (in *inbox) log(ctx context.Context, level slog.Level, id idem.Identity, text string, attrs ...any) {
 	attrs = append(attrs, "consumer", in.consumer, "queue", id.Destination, "id", id.ID)
 	logging.Log(ctx, in.options.logger, level, "idemstore: "+text, attrs...)
 }

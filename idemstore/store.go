@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/idem-go/idem"
 )
 
 type (
@@ -98,6 +100,19 @@ type Runner interface {
 	// its transaction where there is one. If work panics, the claim is settled as after an
 	// error, and the panic goes on.
 	Run(ctx context.Context, c Claim, keep time.Duration, work func(context.Context) (result []byte, err error)) (*Record, error)
+}
+
+// BatchRunner is a Runner that can claim many messages in one transaction, for [BatchInbox].
+type BatchRunner interface {
+	Runner
+
+	// RunBatch writes the claims of messages under their [MessageID], calls work, and keeps the
+	// claims for keep. They commit with what work writes if it returns nil, or else none does.
+	//
+	// first tells work for each message whether it is new. An id that occurs twice is new only the
+	// first time, and a message without an id is always new. Unlike Run, RunBatch waits for other
+	// transactions that hold one of the claims. Its errors are those of Run.
+	RunBatch(ctx context.Context, consumer string, messages []idem.Identity, keep time.Duration, work func(ctx context.Context, first []bool) error) error
 }
 
 // The errors of a Runner and a Store. They may be wrapped.

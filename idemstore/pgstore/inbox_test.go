@@ -41,6 +41,10 @@ func TestInboxAndOnce(t *testing.T) {
 			_, err := DB(ctx, a.pool).Exec(ctx, "SELECT pg_sleep(3)")
 			return err
 		},
+		Fail: func(ctx context.Context) error {
+			_, err := DB(ctx, a.pool).Exec(ctx, "SELECT 1 / 0")
+			return err
+		},
 		First: func(consumer string, id idem.Identity) (first bool) {
 			require.NoError(t, pgx.BeginFunc(t.Context(), a.pool, func(tx pgx.Tx) (err error) {
 				first, err = store.First(t.Context(), tx, consumer, id)

@@ -66,13 +66,25 @@ func (r *inTx) Window() time.Duration { return r.window }
 
 // Run implements [idemstore.Runner].
 func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
-	if keep <= 0 {
-		return nil, errkind.New(idem.ErrInvalidOption, "pgstore: keep is %v, but must be greater than 0", keep)
+	if err := checkKeep(keep); err != nil {
+		return nil, err
 	}
 	c.Token = idemstore.NewToken()
 	if outer := transactionOn(ctx, r.pool); outer != nil {
 		return r.runInside(ctx, outer, c, keep, work)
 	}
+	return r.run(ctx, c, keep, nil, work)
+}
+
+func checkKeep(keep time.Duration) error {
+	if keep <= 0 {
+		return errkind.New(idem.ErrInvalidOption, "pgstore: keep is %v, but must be greater than 0", keep)
+	}
+	return nil
+}
+
+// run does the work in a transaction of its own. batch is nil, or has more claims.
+func (r *inTx) run(ctx context.Context, c idemstore.Claim, keep time.Duration, batch *batchClaims, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
 	conn, err := r.acquire(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("pgstore: no connection: %w", err)
@@ -80,7 +92,7 @@ func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, w
 	t := &transaction{store: r.Store, runner: r, claim: c, outer: innermost(ctx), conn: conn, pg: conn.Conn().PgConn()}
 	defer func() { _, _, _ = t.rollback(ctx) }() // after a panic
 	var result []byte
-	if err = t.begin(ctx, keep); err == nil {
+	if err = t.begin(ctx, keep, batch); err == nil {
 		result, err = work(t.startWork(ctx))
 	}
 	if err == nil {

@@ -77,8 +77,8 @@ func (t *transaction) reached(p phase) bool {
 // claims reports whether there is a claim. Work without an ID has none.
 func (t *transaction) claims() bool { return t.claim.ID != idemstore.ID{} }
 
-// begin sends BEGIN, the claim and the work's first reads.
-func (t *transaction) begin(ctx context.Context, keep time.Duration) error {
+// begin sends BEGIN, the claims and the work's first reads.
+func (t *transaction) begin(ctx context.Context, keep time.Duration, batch *batchClaims) error {
 	var b pgx.Batch
 	var refused error
 	b.BeginTx(t.runner.opts)
@@ -87,6 +87,9 @@ func (t *transaction) begin(ctx context.Context, keep time.Duration) error {
 			refused = t.scanClaim(row)
 			return nil // after an error pgx would prepare all statements again
 		})
+	}
+	if batch != nil {
+		batch.queue(&b, t.store.sql.firstBatch)
 	}
 	if t.runner.ahead != nil {
 		t.runner.ahead(ctx, &b)

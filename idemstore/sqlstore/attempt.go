@@ -20,6 +20,8 @@ type attempt struct {
 	keep   time.Duration
 	work   func(context.Context) ([]byte, error)
 
+	claimBatch func(context.Context, *transaction) error // nil, or writes more claims
+
 	scope         *txScope      // of the work's latest run; nil before the first
 	readyToCommit bool          // that run has succeeded, and its result is written
 	disconnected  bool          // that run has lost its connection
@@ -61,6 +63,11 @@ func (a *attempt) runInTx(ctx context.Context, t *transaction) error {
 	}
 	if err := a.writeClaim(ctx, t); err != nil {
 		return err
+	}
+	if a.claimBatch != nil {
+		if err := a.claimBatch(ctx, t); err != nil {
+			return err
+		}
 	}
 	if err := ctx.Err(); err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"strings"
+	"time"
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
@@ -38,7 +39,7 @@ type Dialect struct {
 	isMissingTable func(error) bool
 	probeTx        func(context.Context, Tx) error // errNoTx if the server says that no transaction is open
 	createTable    func(*Store, context.Context, Tx) error
-	recordBatch    func(*Store, context.Context, Tx, []idemstore.ID) (written []idemstore.ID, err error)
+	recordBatch    func(s *Store, ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) (written []idemstore.ID, err error)
 }
 
 // The dialects.

@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
@@ -51,8 +52,12 @@ func (s *Store) FirstBatch(ctx context.Context, tx Tx, consumer string, ids []id
 	if err := s.checkFirst(ctx, tx); err != nil {
 		return nil, err
 	}
+	return s.firstBatch(ctx, tx, consumer, ids, s.window)
+}
+
+func (s *Store) firstBatch(ctx context.Context, tx Tx, consumer string, ids []idem.Identity, keep time.Duration) ([]bool, error) {
 	first, err := sqlcommon.FirstBatch(consumer, ids, func(claims []idemstore.ID) ([]idemstore.ID, error) {
-		return s.dialect.recordBatch(s, ctx, tx, claims)
+		return s.dialect.recordBatch(s, ctx, tx, claims, keep)
 	})
 	s.sweeper.Wrote(len(ids))
 	return first, s.wrapError("first", err)

@@ -9,6 +9,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/errkind"
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
 
 var (
@@ -90,19 +91,51 @@ type inTx struct {
 	usesSavepoint bool // for work without an ID: see setSavepoint
 }
 
+var _ idemstore.BatchRunner = (*inTx)(nil)
+
 // Window returns how long the store remembers a message. [idemstore.Inbox] asks for it.
 func (r *inTx) Window() time.Duration { return r.window }
 
 // Run implements [idemstore.Runner].
 func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
+	if err := r.checkRun(ctx, keep); err != nil {
+		return nil, err
+	}
+	return r.run(ctx, &attempt{claim: c, keep: keep, work: work})
+}
+
+// RunBatch implements [idemstore.BatchRunner].
+func (r *inTx) RunBatch(ctx context.Context, consumer string, messages []idem.Identity, keep time.Duration, work func(context.Context, []bool) error) error {
+	if err := r.checkRun(ctx, keep); err != nil {
+		return err
+	}
+	var first []bool
+	_, err := r.run(ctx, &attempt{
+		claim: sqlcommon.NewBatchClaim(),
+		keep:  sqlcommon.BatchClaimKeep,
+		claimBatch: func(ctx context.Context, t *transaction) (err error) {
+			first, err = send(ctx, t, func(ctx context.Context, tx Tx) ([]bool, error) {
+				return r.firstBatch(ctx, tx, consumer, messages, keep)
+			})
+			return err
+		},
+		work: func(ctx context.Context) ([]byte, error) { return nil, work(ctx, first) },
+	})
+	return err
+}
+
+func (r *inTx) checkRun(ctx context.Context, keep time.Duration) error {
 	switch {
 	case keep <= 0:
-		return nil, errkind.New(idem.ErrInvalidOption, "sqlstore: keep is %v, but must be greater than 0", keep)
+		return errkind.New(idem.ErrInvalidOption, "sqlstore: keep is %v, but must be greater than 0", keep)
 	case r.isInside(ctx):
-		return nil, errNested
+		return errNested
 	}
-	c.Token = idemstore.NewToken()
-	a := &attempt{store: r.Store, runner: r, claim: c, keep: keep, work: work}
+	return nil
+}
+
+func (r *inTx) run(ctx context.Context, a *attempt) (*idemstore.Record, error) {
+	a.store, a.runner, a.claim.Token = r.Store, r, idemstore.NewToken()
 	if rec, err := a.run(ctx); rec != nil || err != nil {
 		return rec, err
 	}

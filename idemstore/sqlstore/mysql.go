@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"encoding/hex"
 	"strings"
+	"time"
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
@@ -112,11 +113,11 @@ func probeMySQLTx(ctx context.Context, tx Tx) error {
 }
 
 // recordBatchOnMySQL does without RETURNING: if not all IDs are new, a token tells which ones are.
-func (s *Store) recordBatchOnMySQL(ctx context.Context, tx Tx, ids []idemstore.ID) ([]idemstore.ID, error) {
+func (s *Store) recordBatchOnMySQL(ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) ([]idemstore.ID, error) {
 	token := idemstore.NewToken()
 	v := values{
 		"ids": hexArray(ids), "token": token[:], "token_hex": hex.EncodeToString(token[:]),
-		"fingerprint": []byte{}, "done": true, "time": s.window.Microseconds(),
+		"fingerprint": []byte{}, "done": true, "time": keep.Microseconds(),
 	}
 	allNew, err := s.exec(ctx, tx, s.sql.firstBatch, v)
 	if err != nil || allNew {

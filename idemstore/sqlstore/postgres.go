@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
@@ -46,7 +47,6 @@ func postgresDialect() Dialect {
 // SQLSTATE codes.
 const (
 	pgNoTransaction  = "25P01"
-	pgAborted        = "25P02"
 	pgUndefinedTable = "42P01"
 )
 
@@ -99,6 +99,6 @@ func (s *Store) checkSearchPath(ctx context.Context) error {
 	return nil
 }
 
-func (s *Store) recordBatchOnPostgres(ctx context.Context, tx Tx, ids []idemstore.ID) ([]idemstore.ID, error) {
-	return scanIDs(ctx, tx, s.sql.firstBatch.text, []any{sqlcommon.JoinIDs(ids), s.window.Microseconds()})
+func (s *Store) recordBatchOnPostgres(ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) ([]idemstore.ID, error) {
+	return scanIDs(ctx, tx, s.sql.firstBatch.text, []any{sqlcommon.JoinIDs(ids), keep.Microseconds()})
 }

@@ -3,6 +3,7 @@ package sqlstore
 import (
 	"context"
 	"strings"
+	"time"
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
@@ -63,7 +64,7 @@ func probeSQLiteTx(ctx context.Context, tx Tx) error {
 	return ctx.Err() // a probe that was cut short proves nothing
 }
 
-func (s *Store) recordBatchOnSQLite(ctx context.Context, tx Tx, ids []idemstore.ID) ([]idemstore.ID, error) {
-	v := values{"ids": hexArray(ids), "time": s.window.Microseconds()}
+func (s *Store) recordBatchOnSQLite(ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) ([]idemstore.ID, error) {
+	v := values{"ids": hexArray(ids), "time": keep.Microseconds()}
 	return scanIDs(ctx, tx, s.sql.firstBatch.text, s.sql.firstBatch.args(v))
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	"github.com/idem-go/idem/idemstore/internal/sqlerr"
 )
 
 var errGoexit = errors.New("sqlstore: the work ended its goroutine")
@@ -44,7 +45,7 @@ func (t *transaction) exec(ctx context.Context, text string, args ...any) error 
 // connection.
 func (t *transaction) isLost(ctx context.Context) bool {
 	err := t.exec(ctx, "SELECT 1")
-	responded := err == nil || sqlcommon.SQLState(err) == pgAborted
+	responded := err == nil || sqlerr.IsAborted(err)
 	endedByUser := errors.Is(err, sql.ErrTxDone) || t.ctx.Err() != nil
 	return !responded && !endedByUser
 }

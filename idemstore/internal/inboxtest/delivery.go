@@ -13,6 +13,7 @@ import (
 // Delivery is an idem.Delivery without a broker.
 type Delivery struct {
 	ID      string
+	Name    string // by which a batch's handler knows it
 	IDErr   error
 	settled atomic.Uint32
 }

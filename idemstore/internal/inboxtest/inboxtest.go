@@ -1,4 +1,4 @@
-// Package inboxtest holds the tests of idemstore.Inbox and idemstore.Once that both SQL stores run.
+// Package inboxtest holds the tests of idemstore.Inbox, BatchInbox and Once that both SQL stores run.
 package inboxtest
 
 import (
@@ -31,6 +31,7 @@ type Database struct {
 	Runner      idemstore.Runner
 	Insert      func(ctx context.Context) error // a row, in the transaction of ctx
 	Hang        func(ctx context.Context) error // in a statement, until ctx ends
+	Fail        func(ctx context.Context) error // in a statement that the server refuses
 	Rows        func() int                      // committed ones
 	AfterCommit func(context.Context, func(context.Context))
 	First       func(consumer string, id idem.Identity) bool // in a transaction of its own
@@ -44,6 +45,9 @@ func Run(t *testing.T, db Database) {
 	t.Run("running elsewhere", db.testRunningElsewhere)
 	t.Run("timeout", db.testTimeout)
 	t.Run("Once", db.testOnce)
+	if db.Fail != nil { // the tests of released stores leave it out
+		t.Run("BatchInbox", db.testBatches)
+	}
 	if db.Proxy != nil {
 		t.Run("outage", db.testOutage)
 	}

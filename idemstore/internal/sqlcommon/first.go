@@ -3,6 +3,7 @@ package sqlcommon
 import (
 	"bytes"
 	"fmt"
+	"iter"
 	"slices"
 	"time"
 
@@ -18,39 +19,77 @@ const batchSize = 10_000
 
 const idSize = len(idemstore.ID{})
 
-// FirstBatch reports for each message whether it is new. record writes claims in the order given
-// and returns the IDs of the new ones. It gets each ID once, and all transactions get theirs in the
-// same order, so that overlapping batches don't deadlock.
+// FirstBatch reports for each message whether it is new. record gets each of the [Batch.Chunks],
+// writes its claims in the order given, and returns the IDs of the new ones.
 func FirstBatch(consumer string, messages []idem.Identity, record func([]idemstore.ID) ([]idemstore.ID, error)) ([]bool, error) {
-	first := make([]bool, len(messages))
-	position := make(map[idemstore.ID]int, len(messages))
-	ids := make([]idemstore.ID, 0, len(messages))
-	for i, message := range messages {
-		if message.ID == "" {
-			first[i] = true
-			continue
-		}
-		id := idemstore.MessageID(consumer, message)
-		if _, seen := position[id]; !seen {
-			position[id] = i
-			ids = append(ids, id)
-		}
-	}
-	slices.SortFunc(ids, func(a, b idemstore.ID) int { return bytes.Compare(a[:], b[:]) })
-	for chunk := range slices.Chunk(ids, batchSize) {
+	batch := NewBatch(consumer, messages)
+	for chunk := range batch.Chunks() {
 		written, err := record(chunk)
 		if err != nil {
 			return nil, err
 		}
-		for _, id := range written {
-			i, ok := position[id]
-			if !ok {
-				return nil, fmt.Errorf("the database returned the id %x, which is not in the batch", id)
-			}
-			first[i] = true
+		if err := batch.MarkNew(written); err != nil {
+			return nil, err
 		}
 	}
-	return first, nil
+	return batch.First, nil
+}
+
+// Batch is the claims of many messages.
+type Batch struct {
+	First []bool // for each message, whether it is known to be new
+
+	ids      []idemstore.ID
+	position map[idemstore.ID]int // of the first message with that ID
+}
+
+// NewBatch returns a Batch in which only the messages without an id are new so far.
+func NewBatch(consumer string, messages []idem.Identity) *Batch {
+	b := &Batch{
+		First:    make([]bool, len(messages)),
+		ids:      make([]idemstore.ID, 0, len(messages)),
+		position: make(map[idemstore.ID]int, len(messages)),
+	}
+	for i, message := range messages {
+		if message.ID == "" {
+			b.First[i] = true
+			continue
+		}
+		id := idemstore.MessageID(consumer, message)
+		if _, seen := b.position[id]; !seen {
+			b.position[id] = i
+			b.ids = append(b.ids, id)
+		}
+	}
+	slices.SortFunc(b.ids, func(a, b idemstore.ID) int { return bytes.Compare(a[:], b[:]) })
+	return b
+}
+
+// Chunks returns the IDs for each statement. It has each ID once, and all transactions get theirs in
+// the same order, so that overlapping batches don't deadlock.
+func (b *Batch) Chunks() iter.Seq[[]idemstore.ID] { return slices.Chunk(b.ids, batchSize) }
+
+// MarkNew records that a statement has written the claims of these IDs.
+func (b *Batch) MarkNew(written []idemstore.ID) error {
+	for _, id := range written {
+		i, ok := b.position[id]
+		if !ok {
+			return fmt.Errorf("the database returned the id %x, which is not in the batch", id)
+		}
+		b.First[i] = true
+	}
+	return nil
+}
+
+// BatchClaimKeep is how long the claim of [NewBatchClaim] lasts: longer than any transaction should.
+const BatchClaimKeep = time.Hour
+
+// NewBatchClaim returns a claim for the transaction of a batch itself. With it, a batch is a Run like
+// any other: the claim shows whether the work has ended the transaction, and whether a COMMIT without
+// a response was made.
+func NewBatchClaim() idemstore.Claim {
+	unique := idemstore.NewToken()
+	return idemstore.Claim{ID: idemstore.NewID("batch", string(unique[:]))}
 }
 
 // JoinIDs puts IDs one after another: unlike an array, every driver can send that.

@@ -54,6 +54,9 @@ func IsConflict(err error) bool {
 	return strings.HasPrefix(SQLState(err), classRollback) || number == mysqlDeadlock || number == mysqlRecordChanged
 }
 
+// IsAborted reports whether PostgreSQL has refused a statement because an earlier one had failed.
+func IsAborted(err error) bool { return SQLState(err) == "25P02" }
+
 const (
 	lockNotAvailable = "55P03" // lock_timeout, NOWAIT
 	mysqlLockTimeout = 1205    // also MariaDB's NOWAIT

@@ -46,6 +46,9 @@ func TestInboxAndOnce(t *testing.T) {
 				_, err := DB(ctx, db).ExecContext(ctx, hangingStatement[nameOf(d.dialect)])
 				return err
 			},
+			Fail: func(ctx context.Context) error {
+				return execScript(ctx, DB(ctx, db), "INSERT INTO payments VALUES ('too', 'many')")
+			},
 			First: func(consumer string, id idem.Identity) (first bool) {
 				require.NoError(t, plain(db)(t.Context(), func(ctx context.Context, tx Tx) (err error) {
 					first, err = store.First(ctx, tx, consumer, id)

@@ -1,0 +1,74 @@
+package idemstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/ctxjoin"
+)
+
+// handlerRun is how far a transaction's handler came.
+type handlerRun struct {
+	called  bool
+	expired bool // its context had ended when it returned
+	took    time.Duration
+
+	// unsafeToCommit is set if the handler's context has ended without the Runner's knowledge. A
+	// statement may never have been sent, and the rest must not be committed without it.
+	unsafeToCommit error
+}
+
+// callHandler lets the handler's context end with the Receiver's. That of sqlstore's work doesn't,
+// which would disable Receiver.Timeout.
+func callHandler(receiverCtx, workCtx context.Context, handle func(context.Context) error) (handlerRun, error) {
+	ctx := workCtx
+	// Under ClaimFirst nothing can be rolled back, and KeepFailed detaches on purpose.
+	if underClaimFirst := workCtx.Value(markKey{}) != receiverCtx.Value(markKey{}); !underClaimFirst {
+		var cancel context.CancelFunc
+		ctx, cancel = ctxjoin.EndingWith(workCtx, receiverCtx)
+		defer cancel()
+	}
+	began := time.Now()
+	err := handle(ctx)
+	run := handlerRun{called: true, expired: receiverCtx.Err() != nil, took: time.Since(began)}
+	if ctx.Err() != nil && workCtx.Err() == nil {
+		run.unsafeToCommit = fmt.Errorf("idemstore: the handler outlasted its context: %w", context.Cause(ctx))
+	}
+	return run, err
+}
+
+// handlerResult is how a call of the handler ended for one message.
+type handlerResult struct {
+	outcome idem.Outcome // Unsettled after a plain error
+	err     error
+}
+
+func (r handlerResult) asksForRollback() bool {
+	return r.outcome != idem.Ack && r.outcome != idem.Unsettled
+}
+
+// resultFor returns the result of a message for which the handler has returned err.
+func (run handlerRun) resultFor(d idem.Delivery, err error) handlerResult {
+	if settled := d.Settled(); settled != idem.Unsettled && settled != idem.Ack {
+		err = idem.WithOutcome(err, settled)
+	}
+	outcome := outcomeOf(err)
+	if outcome == idem.Ack && run.unsafeToCommit != nil {
+		return handlerResult{err: run.unsafeToCommit}
+	}
+	return handlerResult{outcome: outcome, err: err}
+}
+
+func outcomeOf(err error) idem.Outcome {
+	if err == nil {
+		return idem.Ack
+	}
+	var chosen interface{ Outcome() idem.Outcome }
+	if errors.As(err, &chosen) {
+		return chosen.Outcome()
+	}
+	return idem.Unsettled
+}
