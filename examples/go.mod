@@ -3,6 +3,8 @@ module github.com/idem-go/idem/examples
 go 1.26.0
 
 require (
+	connectrpc.com/connect v1.21.1
+	github.com/eclipse/paho.golang v0.24.0
 	github.com/idem-go/idem v0.1.0
 	github.com/idem-go/idem/adapters/idemamqp v0.1.0
 	github.com/idem-go/idem/adapters/idemnats v0.1.0
@@ -84,7 +86,7 @@ require (
 	golang.org/x/sys v0.50.0 // indirect
 	golang.org/x/text v0.44.0 // indirect
 	golang.org/x/time v0.16.0 // indirect
-	google.golang.org/protobuf v1.36.11 // indirect
+	google.golang.org/protobuf v1.36.11
 	modernc.org/libc v1.80.1 // indirect
 	modernc.org/mathutil v1.7.1 // indirect
 	modernc.org/memory v1.12.1 // indirect
