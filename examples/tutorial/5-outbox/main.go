@@ -38,7 +38,7 @@ func start(ctx context.Context, s *shop.Shop) (*shop.Receiver, *sqlstore.Outbox)
 			return err
 		}
 		event := idemoutbox.Message{Topic: "paid", Body: []byte(d.Msg())}
-		return outbox.Enqueue(ctx, sqlstore.DB(ctx, s.DB), event)
+		return outbox.Enqueuer(s.DB).Enqueue(ctx, event)
 	}
 	return &shop.Receiver{Handle: idemstore.Inbox(store.InSQLTx(nil), "billing", handle)}, outbox
 }
