@@ -52,14 +52,18 @@ func (r handlerResult) asksForRollback() bool {
 
 // resultFor returns the result of a message for which the handler has returned err.
 func (run handlerRun) resultFor(d idem.Delivery, err error) handlerResult {
+	result := resultOf(d, err)
+	if result.outcome == idem.Ack && run.unsafeToCommit != nil {
+		return handlerResult{err: run.unsafeToCommit}
+	}
+	return result
+}
+
+func resultOf(d idem.Delivery, err error) handlerResult {
 	if settled := d.Settled(); settled != idem.Unsettled && settled != idem.Ack {
 		err = idem.WithOutcome(err, settled)
 	}
-	outcome := outcomeOf(err)
-	if outcome == idem.Ack && run.unsafeToCommit != nil {
-		return handlerResult{err: run.unsafeToCommit}
-	}
-	return handlerResult{outcome: outcome, err: err}
+	return handlerResult{outcome: outcomeOf(err), err: err}
 }
 
 func outcomeOf(err error) idem.Outcome {
