@@ -140,8 +140,9 @@ func ExampleReceiver() {
 	type Delivery = idem.AutoAck[Payment] // or that of an adapter
 	receiver := &idem.Receiver[*Delivery]{
 		Guard:       guard,
-		Timeout:     20 * time.Second,
 		MaxAttempts: 5,
+		Timeout:     10 * time.Second,
+		Drain:       15 * time.Second,
 		Group:       func(d *Delivery) string { return d.Msg().Account },
 		Handle: func(ctx context.Context, d *Delivery) error {
 			switch err := charge(ctx, d.Msg()); {

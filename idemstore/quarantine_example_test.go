@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"time"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
@@ -16,7 +17,10 @@ func ExampleQuarantine() {
 		return nil
 	}
 	receiver := &idem.Receiver[*Delivery]{
-		Handle: idemstore.Quarantine(store, "invoices", render),
+		Handle:      idemstore.Quarantine(store, "invoices", render),
+		MaxAttempts: 5,
+		Timeout:     10 * time.Second,
+		Drain:       15 * time.Second,
 	}
 	if err := receiver.Receive(context.Background(), &Delivery{ID: "m1"}); err != nil {
 		log.Fatal(err)

@@ -58,6 +58,7 @@ func consume(ctx context.Context, broker string, charge handler) error {
 		Group:       idemkafka.ByKey,
 		MaxAttempts: 5,
 		Timeout:     10 * time.Second,
+		Drain:       15 * time.Second,
 	}
 	clientOpts := []kgo.Opt{kgo.SeedBrokers(broker), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders")}
 	return idemkafka.Run(ctx, clientOpts, receiver, 64,

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log"
-	"net/http"
 	"os"
 	"os/signal"
 	"syscall"
@@ -23,16 +22,22 @@ func Example() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	client := redis.NewClient(&redis.Options{Addr: os.Getenv("REDIS_ADDR"), ContextTimeoutEnabled: true})
-	go func() { log.Fatal(http.ListenAndServe(os.Getenv("PROBE_ADDR"), nil)) }()
+	if err := consumeAsInREADME(ctx, client, "orders", charge); err != nil {
+		log.Print(err)
+	}
+}
 
+// consumeAsInREADME is what README.md prints. Its test is in readme_test.go.
+func consumeAsInREADME(ctx context.Context, client *redis.Client, queue string, charge func(ctx context.Context, order, key string) error) error {
 	guard, err := idemstore.NewGuard(redisstore.New(client), "billing", idemstore.FailClosed())
 	if err != nil {
-		log.Fatal(err)
+		return err
 	}
 	receiver := &idemamqp.Receiver{
 		Guard:       guard, // shared by all replicas
-		MaxAttempts: 5,     // then the message goes to orders.dead
+		MaxAttempts: 5,     // then the message goes to the dead-letter queue
 		Timeout:     10 * time.Second,
+		Drain:       15 * time.Second,
 		Handle: func(ctx context.Context, d *idemamqp.Delivery) error {
 			err := charge(ctx, string(d.Msg().Body), d.Msg().MessageId)
 			if errors.Is(err, errProviderDown) {
@@ -41,17 +46,10 @@ func Example() {
 			return err
 		},
 	}
-	http.HandleFunc("/readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if !receiver.Status().Consuming {
-			w.WriteHeader(http.StatusServiceUnavailable)
-		}
-	})
 	dial := func() (*amqp.Connection, error) { return amqp.Dial(amqpURL) }
-	err = idemamqp.Run(ctx, dial, "orders", receiver, 16, idemamqp.WithDeclare()) // until ctx ends
+	err = idemamqp.Run(ctx, dial, queue, receiver, 16, idemamqp.WithDeclare()) // until ctx ends
 
 	closing, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	if err := errors.Join(err, guard.Close(closing)); err != nil {
-		log.Print(err)
-	}
+	return errors.Join(err, guard.Close(closing))
 }

@@ -3,6 +3,7 @@ package pgstore_test
 import (
 	"context"
 	"log"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -28,7 +29,9 @@ func Example_inbox() {
 	}
 	receiver := &idem.Receiver[*Delivery]{
 		Handle:      idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", bill),
-		MaxAttempts: 10,
+		MaxAttempts: 5,
+		Timeout:     10 * time.Second,
+		Drain:       15 * time.Second,
 	}
-	_ = receiver // pass it to Run of the adapter
+	_ = receiver // pass it to Run of the adapter, with the option for a dead-letter queue
 }
