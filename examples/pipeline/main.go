@@ -35,7 +35,10 @@ import (
 	_ "modernc.org/sqlite"
 )
 
-const stream = "shop"
+const (
+	stream     = "shop"
+	deadPrefix = "dead" // of the subjects of dead letters
+)
 
 var (
 	natsURL = flag.String("nats", nats.DefaultURL, "the `URL` of a NATS server with JetStream")
@@ -122,7 +125,7 @@ func openDatabase(ctx context.Context, dir, name string) (*sql.DB, error) {
 	return db, err
 }
 
-// openBroker connects, and declares the stream and its consumers.
+// openBroker connects, and declares the stream, its consumers and a stream for their dead letters.
 func openBroker(ctx context.Context, url string) (jetstream.JetStream, error) {
 	conn, err := nats.Connect(url, nats.MaxReconnects(-1))
 	if err != nil {
@@ -132,8 +135,10 @@ func openBroker(ctx context.Context, url string) (jetstream.JetStream, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: stream, Subjects: []string{"shop.*"}}); err != nil {
-		return nil, err
+	for name, subjects := range map[string]string{stream: "shop.*", stream + "_dead": deadPrefix + ".>"} {
+		if _, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: name, Subjects: []string{subjects}}); err != nil {
+			return nil, err
+		}
 	}
 	for name, subject := range map[string]string{"billing": "shop.ordered", "ledger": "shop.billed"} {
 		config := jetstream.ConsumerConfig{Durable: name, FilterSubject: subject, AckWait: 2 * time.Second}

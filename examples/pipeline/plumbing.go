@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"net/http"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -51,6 +52,11 @@ func (s *service) routes() (http.Handler, error) {
 // consume applies each message of the service's consumer once, until ctx ends.
 func (s *service) consume(ctx context.Context, handle func(context.Context, *idemnats.Delivery) error) error {
 	const workers = 8
-	receiver := &idemnats.Receiver{Handle: idemstore.Inbox(s.inTx, s.name, handle)}
-	return idemnats.Run(ctx, s.js, stream, s.name, receiver, workers)
+	receiver := &idemnats.Receiver{
+		Handle:      idemstore.Inbox(s.inTx, s.name, handle),
+		MaxAttempts: 5, // then the message goes to the dead-letter stream
+		Timeout:     10 * time.Second,
+		Drain:       15 * time.Second,
+	}
+	return idemnats.Run(ctx, s.js, stream, s.name, receiver, workers, idemnats.WithDeadLetterPrefix(deadPrefix))
 }
