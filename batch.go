@@ -31,7 +31,8 @@ const (
 
 // BatchErrors is an error with which the handler of a [Batch] gives each message a result of its
 // own, in the order of the messages. A result means what it would from [Receiver.Handle], so nil
-// is a success. Return it unwrapped: a wrapped one is an error of the whole batch.
+// is a success. It is an error of the whole batch if it is wrapped, or if the handler has reordered
+// the slice of messages.
 type BatchErrors []error
 
 // Error counts the failures, and names the first.

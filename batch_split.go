@@ -110,7 +110,7 @@ func (c *batchCalls[D]) call(members []*member[D]) (ended bool, err error) {
 		err := errAbandoned
 		defer func() { returned <- err }()
 		defer c.recover(ctx, &err)
-		err = inspected(c.handle(ctx, deliveries))
+		err = inspected(batch.Call[BatchErrors](deliveries, func(passed []D) error { return c.handle(ctx, passed) }))
 	}()
 	err = <-returned
 	return hasEnded(ctx), err

@@ -210,6 +210,25 @@ func TestBatchErrorsGiveEachMessageItsResult(t *testing.T) {
 	})
 }
 
+func TestASortedBatchGivesNoMessageTheResultOfAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newBatchScene(5, BatchOptions{}, succeed)
+		s.Handle = Batch(func(_ context.Context, batch []*delivery) error {
+			time.Sleep(callTime)
+			slices.Reverse(batch)
+			results := make(BatchErrors, len(batch))
+			if i := slices.Index(batch, s.deliveries[1]); i >= 0 {
+				results[i] = errBroken
+			}
+			return results
+		}, BatchOptions{Size: 4})
+		s.consume(t.Context(), t, 5)
+		require.Equal(t, []string{"1"}, s.settledAs(Reject))
+		require.Len(t, s.settledAs(Ack), 4)
+		require.Contains(t, s.log.String(), "the handler has reordered its batch")
+	})
+}
+
 func TestBatchErrorsOfTheWrongLengthAckNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newBatchScene(4, BatchOptions{Size: 3}, func(_ context.Context, ids []string) error {

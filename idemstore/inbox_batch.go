@@ -114,7 +114,9 @@ func (t *batchTx[D]) work(ctx, workCtx context.Context, first []bool) error {
 		return errNothingNew
 	}
 	var err error
-	t.handler, err = callHandler(ctx, withoutID(workCtx), func(ctx context.Context) error { return t.handle(ctx, deliveries) })
+	t.handler, err = callHandler(ctx, withoutID(workCtx), func(ctx context.Context) error {
+		return batch.Call[idem.BatchErrors](deliveries, func(passed []D) error { return t.handle(ctx, passed) })
+	})
 	return t.recordResults(err)
 }
 

@@ -1,19 +1,6 @@
 package batch
 
-import (
-	"context"
-	"errors"
-	"fmt"
-)
-
-// ErrAgain is the result of a message that was rolled back for the sake of another. idem.Batch
-// passes it to the handler again at once.
-var ErrAgain = errors.New("another message of the batch has failed")
-
-// WrongLength returns the error for an idem.BatchErrors that doesn't fit its batch.
-func WrongLength(results, messages int) error {
-	return fmt.Errorf("idem: BatchErrors has %d results, must have %d: one for each message", results, messages)
-}
+import "context"
 
 // Queue gathers items as a [Batcher] does, for a function that hands out the results itself.
 type Queue[T any] struct{ batcher *Batcher[T, struct{}] }

@@ -44,7 +44,13 @@ func (db Database) receiveBatch(t *testing.T, handle BatchHandler, names ...stri
 		for i, d := range batch {
 			deliveries[i] = d.Delivery
 		}
-		return handle(ctx, deliveries)
+		err := handle(ctx, deliveries)
+		for i, d := range deliveries { // as the handler has sorted them
+			if batch[i].Delivery != d {
+				batch[i] = &gatedDelivery{Delivery: d}
+			}
+		}
+		return err
 	}, idem.BatchOptions{Concurrency: 1}, idemstore.WithInboxLogger(slog.New(slog.DiscardHandler)))
 	var runs sync.WaitGroup
 	defer runs.Wait()
@@ -160,6 +166,10 @@ func (db Database) testBatchResults(t *testing.T) {
 	tooFew := func(_ context.Context, batch []*Delivery) error {
 		return make(idem.BatchErrors, len(slices.DeleteFunc(slices.Clone(batch), isPoison)))
 	}
+	sorting := func(ctx context.Context, batch []*Delivery) error {
+		slices.Reverse(batch)
+		return byMessage(poisonReturns(errDeclined))(ctx, batch)
+	}
 	for name, c := range map[string]struct {
 		end     BatchHandler
 		event   string
@@ -176,6 +186,7 @@ func (db Database) testBatchResults(t *testing.T) {
 		"BatchErrors":          {byMessage(poisonReturns(errDeclined)), "rejected", false, 2},
 		"BatchErrors Ack":      {byMessage(poisonReturns(idem.WithOutcome(nil, idem.Ack))), handled, true, 1},
 		"BatchErrors Postpone": {byMessage(poisonReturns(idem.WithOutcome(nil, idem.Postpone))), "returned postponed", false, 2},
+		"a sorted batch":       {sorting, "rejected", false, 5},
 		"too few BatchErrors":  {tooFew, "rejected", false, 5},
 	} {
 		t.Run(name, func(t *testing.T) {
