@@ -36,6 +36,7 @@ var scenarios = []scenario{
 	{"inbox", true, allFaults, inbox{}.scenario()},
 	{"inbox with a timeout", true, silences, inbox{timeout: callTimeout * 3 / 4}.scenario()},
 	{"inbox with its own error", true, lostResponses, inbox{hidesError: true}.scenario()},
+	{"batch", true, allFaults, (*trial).batch},
 	{"once", true, allFaults, (*trial).onceInTx},
 	{"once under ClaimFirst", false, allFaults, (*trial).onceUnderClaimFirst},
 	{"endpoint", true, allFaults, (*trial).endpoint},

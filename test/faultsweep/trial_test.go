@@ -76,9 +76,13 @@ func (c *trial) twice(ctx context.Context, send func() error) error {
 
 // deliver gives the trial's message to a Receiver that allows one attempt, and wants an ack.
 func (c *trial) deliver(ctx context.Context, r *idem.Receiver[*delivery]) error {
+	return c.deliverAs(ctx, c.key, r)
+}
+
+func (c *trial) deliverAs(ctx context.Context, id string, r *idem.Receiver[*delivery]) error {
 	r.MaxAttempts, r.Logger = 1, c.logger()
 	r.Backoff = func(int) time.Duration { return retryPause }
-	d := &delivery{id: c.key}
+	d := &delivery{id: id}
 	if err := r.Receive(ctx, d); d.Settled() != idem.Ack {
 		return fmt.Errorf("the outcome is %v: %w", d.Settled(), err)
 	}

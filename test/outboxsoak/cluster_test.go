@@ -107,6 +107,7 @@ func (c *cluster) setUpRabbitMQ() {
 }
 
 func (c *cluster) start(p *process) {
+	c.config.Batches = !c.config.Batches // so redeliveries move between Inbox and BatchInbox
 	config, err := json.Marshal(c.config)
 	require.NoError(c.t, err)
 	cmd := exec.Command(os.Args[0])

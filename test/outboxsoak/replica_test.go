@@ -13,6 +13,8 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -21,6 +23,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/idemoutbox"
@@ -32,6 +35,7 @@ const (
 	replicaVariable = "IDEM_OUTBOX_REPLICA"
 	lease           = time.Second
 	workers         = 8
+	batchSize       = 8
 	listenerFD      = 3 // the first of exec.Cmd.ExtraFiles
 )
 
@@ -41,6 +45,7 @@ type replicaConfig struct {
 	Postgres   string
 	RabbitMQ   string
 	FreezeFile string // the relay that removes it freezes its process
+	Batches    bool   // BatchInbox instead of Inbox
 }
 
 // event is the body of requests and messages.
@@ -103,9 +108,7 @@ func (r *replica) run(ctx context.Context) (err error) {
 	ended := make(chan error)
 	go func() { ended <- http.Serve(listener, endpoint.Handler(http.HandlerFunc(r.placeOrder))) }()
 	for stage, next := range map[string]string{"billing": "ledger", "ledger": ""} {
-		handle := idemstore.Inbox(inTx, stage, func(ctx context.Context, d *idemamqp.Delivery) error {
-			return r.apply(ctx, stage, next, d.Msg().Body)
-		})
+		handle, workers := r.consumer(inTx, stage, next)
 		go func() {
 			ended <- idemamqp.Run(ctx, dial, r.Name+"."+stage, &idemamqp.Receiver{Handle: handle}, workers)
 		}()
@@ -117,6 +120,31 @@ func (r *replica) run(ctx context.Context) (err error) {
 		ended <- errors.New("the test is gone")
 	}()
 	return <-ended
+}
+
+// consumer returns a stage's Handle, and the workers that it needs.
+func (r *replica) consumer(inTx idemstore.Runner, stage, next string) (func(context.Context, *idemamqp.Delivery) error, int) {
+	if !r.Batches {
+		return idemstore.Inbox(inTx, stage, func(ctx context.Context, d *idemamqp.Delivery) error {
+			return r.apply(ctx, stage, next, d.Msg().Body)
+		}), workers
+	}
+	return idemstore.BatchInbox(inTx, stage, func(ctx context.Context, batch []*idemamqp.Delivery) error {
+		slices.SortFunc(batch, func(a, b *idemamqp.Delivery) int { return strings.Compare(customerOf(a), customerOf(b)) })
+		for _, d := range batch {
+			if err := r.apply(ctx, stage, next, d.Msg().Body); err != nil {
+				return err
+			}
+		}
+		return nil
+	}, idem.BatchOptions{Size: batchSize, Concurrency: 2}), 2 * batchSize
+}
+
+// customerOf names the row that a message locks. A body that can't be read fails in apply.
+func customerOf(d *idemamqp.Delivery) string {
+	var e event
+	_ = json.Unmarshal(d.Msg().Body, &e)
+	return e.Customer
 }
 
 func (r *replica) placeOrder(w http.ResponseWriter, req *http.Request) {
