@@ -98,19 +98,32 @@ func checkSettings(ctx context.Context, c redis.Cmdable) error {
 	if err != nil {
 		return fmt.Errorf("redisstore: check: %w", err)
 	}
+	var faults []error
+	for _, finding := range settingFindings(info) {
+		faults = append(faults, errors.New("redisstore: "+finding.Problem))
+	}
+	return errors.Join(faults...)
+}
+
+// settingFindings returns what the sections of INFO show to be unfit.
+func settingFindings(info map[string]map[string]string) (found []idemstore.Finding) {
+	add := func(problem, fix string) {
+		found = append(found, idemstore.Finding{Kind: idemstore.FindingSetting, Problem: problem, Fix: fix})
+	}
 	version, memory := info["Server"]["redis_version"], info["Memory"]
-	var found []error
 	if major, _, _ := strings.Cut(version, "."); number(major) < 6 {
-		found = append(found, fmt.Errorf("redisstore: Redis %s is too old, must be at least 6", version))
+		add(fmt.Sprintf("Redis %s is too old, must be at least 6", version), "upgrade the server")
 	}
 	limit, used := number(memory["maxmemory"]), number(memory["used_memory"])
 	if policy := memory["maxmemory_policy"]; limit > 0 && policy != "noeviction" {
-		found = append(found, fmt.Errorf("redisstore: maxmemory-policy is %s, which drops claims when the memory is full, must be noeviction", policy))
+		add(fmt.Sprintf("maxmemory-policy is %s, which drops claims when the memory is full, must be noeviction", policy),
+			"set maxmemory-policy to noeviction, and keep caches on another server")
 	}
 	if limit > 0 && used > limit/10*9 {
-		found = append(found, fmt.Errorf("redisstore: %d of at most %d bytes of memory are used, more than 90%%", used, limit))
+		add(fmt.Sprintf("%d of at most %d bytes of memory are used, more than 90%%", used, limit),
+			"raise maxmemory, or shorten the window of the guards")
 	}
-	return errors.Join(found...)
+	return found
 }
 
 func number(text string) int64 {

@@ -29,6 +29,14 @@ func (t *Table) Stats(ctx context.Context) (idemoutbox.Stats, error) {
 
 // Parked implements idemoutbox.Admin.
 func (t *Table) Parked(ctx context.Context, after int64, limit int) ([]idemoutbox.Record, error) {
+	seqs, err := t.parkedSeqs(ctx, after, limit)
+	if err != nil {
+		return nil, err
+	}
+	return t.load(ctx, seqs)
+}
+
+func (t *Table) parkedSeqs(ctx context.Context, after int64, limit int) ([]int64, error) {
 	const (
 		verb = "list parked messages"
 		text = "SELECT seq FROM {idem_outbox} {by lane} WHERE " + isParked + " AND seq > @after ORDER BY seq LIMIT @limit"
@@ -36,11 +44,7 @@ func (t *Table) Parked(ctx context.Context, after int64, limit int) ([]idemoutbo
 	if limit < 1 {
 		return nil, t.wrapError(verb, fmt.Errorf("the limit is %d, but must be at least 1", limit))
 	}
-	seqs, err := query(ctx, t, verb, text, params{"after": after, "limit": limit}, scanValue[int64])
-	if err != nil {
-		return nil, err
-	}
-	return t.load(ctx, seqs)
+	return query(ctx, t, verb, text, params{"after": after, "limit": limit}, scanValue[int64])
 }
 
 // Retry implements idemoutbox.Admin.

@@ -41,7 +41,7 @@ func (t *Table) verify(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	found, err := t.exists(ctx, t.dialect.findIndex, params{"schema": t.schema, "table": t.qualify("idem_outbox")})
+	found, err := t.HasIndex(ctx)
 	if err == nil && !found {
 		return t.wrapError("migrate", errors.New("idem_outbox lacks the index idem_outbox_lanes (outbox, state, lane, seq)"))
 	}

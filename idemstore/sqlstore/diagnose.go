@@ -1,0 +1,168 @@
+package sqlstore
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+)
+
+// Diagnose returns what is wrong with the claims table: its columns and indexes, the privileges of
+// the connection's user, and a server that is read-only. It changes no data. An error means that
+// the database couldn't be examined.
+func (s *Store) Diagnose(ctx context.Context) ([]idemstore.Finding, error) {
+	return s.diagnose(ctx, s.diagnoseClaims)
+}
+
+// DiagnoseOutboxes is [Store.Diagnose] for the tables of the outboxes. It also finds each outbox
+// that has no active relay, or has parked messages.
+func (s *Store) DiagnoseOutboxes(ctx context.Context) ([]idemstore.Finding, error) {
+	return s.diagnose(ctx, s.diagnoseOutboxTables, s.diagnoseRelays)
+}
+
+type diagnosis func(context.Context, *findings) error
+
+type findings []idemstore.Finding
+
+// add skips a finding that is there already, as that of a read-only server is for each write.
+func (f *findings) add(finding idemstore.Finding) {
+	if !slices.Contains(*f, finding) {
+		*f = append(*f, finding)
+	}
+}
+
+func (f findings) has(kinds ...idemstore.FindingKind) bool {
+	return slices.ContainsFunc(f, func(finding idemstore.Finding) bool { return slices.Contains(kinds, finding.Kind) })
+}
+
+func (s *Store) diagnose(ctx context.Context, steps ...diagnosis) ([]idemstore.Finding, error) {
+	found, err := sqlcommon.Call(ctx, s.timeout.OrDeadline(ctx), func(ctx context.Context) (found findings, err error) {
+		for _, step := range append([]diagnosis{s.diagnoseServer}, steps...) {
+			if err := step(ctx, &found); err != nil {
+				return nil, err
+			}
+		}
+		return found, nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("sqlstore: diagnose: %w", err)
+	}
+	return found, nil
+}
+
+var readOnlyFinding = idemstore.Finding{
+	Kind:    idemstore.FindingReadOnly,
+	Problem: "the database is read-only on this connection",
+	Fix:     "connect to the primary, not to a replica, and check the read-only settings of the server, the user or the file",
+}
+
+// diagnoseServer asks MySQL whether it is read-only, since an administrator's writes succeed even then.
+func (s *Store) diagnoseServer(ctx context.Context, found *findings) error {
+	if s.dialect.name != MySQL.name {
+		return s.db.PingContext(ctx)
+	}
+	var writable bool
+	if err := scanRow(ctx, s.db, "SELECT CONCAT(@@global.read_only) IN ('0', 'OFF')", nil, &writable); err != nil {
+		return err
+	}
+	if !writable {
+		found.add(readOnlyFinding)
+	}
+	return nil
+}
+
+func (s *Store) diagnoseClaims(ctx context.Context, found *findings) error {
+	if err := s.probe(ctx, claimsTable, found); err != nil {
+		return err
+	}
+	columns, err := s.readColumns(ctx)
+	if err != nil || len(columns) == 0 {
+		return err
+	}
+	warnings, err := sqlcommon.CheckTable(columns, s.dialect.types)
+	if err != nil && !found.has(idemstore.FindingSchema) {
+		found.add(s.schemaFinding(claimsTable, err.Error()))
+	}
+	for _, warning := range warnings {
+		finding := s.schemaFinding(claimsTable, warning)
+		finding.Warning = true
+		found.add(finding)
+	}
+	return nil
+}
+
+func (s *Store) schemaFinding(t probedTable, difference string) idemstore.Finding {
+	return idemstore.Finding{
+		Kind:    idemstore.FindingSchema,
+		Problem: s.qualify(t.name) + ": " + difference,
+		Fix:     fmt.Sprintf(`alter the table to match what "idem schema %s" prints`, t.part),
+	}
+}
+
+func (s *Store) diagnoseOutboxTables(ctx context.Context, found *findings) error {
+	if err := s.probe(ctx, messagesTable, found); err != nil || found.has(idemstore.FindingNoTable) {
+		return err
+	}
+	// MySQL hides the indexes of a table from a user who has no privilege on it.
+	if !found.has(idemstore.FindingPermission) {
+		indexed, err := s.Outbox("").table.HasIndex(ctx)
+		if err != nil {
+			return err
+		}
+		if !indexed {
+			found.add(s.schemaFinding(messagesTable, "the index idem_outbox_lanes is missing"))
+		}
+	}
+	return s.probe(ctx, leasesTable, found)
+}
+
+func (s *Store) diagnoseRelays(ctx context.Context, found *findings) error {
+	if found.has(idemstore.FindingNoTable, idemstore.FindingSchema, idemstore.FindingPermission) {
+		return nil // the tables may not be readable
+	}
+	names, err := s.OutboxNames(ctx)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if err := s.Outbox(name).diagnose(ctx, found); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (o *Outbox) diagnose(ctx context.Context, found *findings) error {
+	stats, err := o.Stats(ctx)
+	if err != nil {
+		return err
+	}
+	lease, err := o.Lease(ctx)
+	if err != nil {
+		return err
+	}
+	if !lease.Held() {
+		problem := fmt.Sprintf("the outbox %q has never had a relay", o.Name())
+		if lease.Taken {
+			problem = fmt.Sprintf("the outbox %q has had no relay for %v", o.Name(), -lease.Left.Round(time.Second))
+		}
+		found.add(idemstore.Finding{
+			Kind:    idemstore.FindingNoRelay,
+			Warning: stats.Backlog == 0, // it may be out of use
+			Problem: fmt.Sprintf("%s, and its backlog is %d", problem, stats.Backlog),
+			Fix:     "run an idemoutbox.Relay for that name; if one is running, its log says why it can't take the lease",
+		})
+	}
+	if stats.Parked > 0 {
+		found.add(idemstore.Finding{
+			Kind:    idemstore.FindingParked,
+			Warning: true,
+			Problem: fmt.Sprintf("the outbox %q has parked %d of its messages, and later ones of their keys wait", o.Name(), stats.Parked),
+			Fix:     `read their errors with "idem outbox parked", then retry or discard them`,
+		})
+	}
+	return nil
+}
