@@ -137,7 +137,7 @@ api-check: $(apidiff) ## compare the API with each release, and build its module
 .PHONY: vulncheck
 vulncheck: $(govulncheck) ## govulncheck, every public module; needs the network
 	@rc=0; for module in $$(scripts/modules public); do \
-		echo "--- $$module"; GOWORK=off $(govulncheck) -C $$module ./... || rc=1; done; exit $$rc
+		echo "--- $$module"; GOWORK=off scripts/modules run $$module $(govulncheck) ./... || rc=1; done; exit $$rc
 
 ## Versions
 

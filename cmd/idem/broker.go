@@ -1,0 +1,257 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/config"
+	"github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+
+	"github.com/idem-go/idem/adapters/idemamqp"
+	"github.com/idem-go/idem/adapters/idemkafka"
+	"github.com/idem-go/idem/adapters/idemnats"
+	"github.com/idem-go/idem/adapters/idemredis"
+	"github.com/idem-go/idem/adapters/idemsqs"
+	"github.com/idem-go/idem/idemdlq"
+)
+
+// route names a dead-letter queue, and says how its letters are redriven.
+type route struct {
+	from, to        string
+	copy            bool
+	noDeliveryLimit bool
+}
+
+// opener connects to a broker, and returns its dead letters and a function that disconnects.
+type opener func(context.Context, *address, route) (_ idemdlq.Queue, disconnect func(), _ error)
+
+// broker is one of the five brokers.
+type broker struct {
+	name   string
+	open   opener
+	target targetRule
+}
+
+// targetRule says whether a redrive takes --to.
+type targetRule int
+
+const (
+	targetRequired targetRule = iota
+	targetOptional
+	targetRefused
+)
+
+var (
+	rabbitMQ     = &broker{"RabbitMQ", openRabbitMQ, targetRequired}
+	kafka        = &broker{"Kafka", openKafka, targetOptional}
+	redisStreams = &broker{"Redis", openRedisStreams, targetRequired}
+
+	brokers = map[string]*broker{
+		"amqp": rabbitMQ, "amqps": rabbitMQ,
+		"redis": redisStreams, "rediss": redisStreams,
+		"kafka": kafka,
+		"nats":  {"JetStream", openJetStream, targetRefused},
+		"sqs":   {"SQS", openSQS, targetRequired},
+	}
+)
+
+func (a *app) brokerAddress() (*broker, *address, error) {
+	addr, err := addressFrom("--broker", a.broker, brokerVariable)
+	if err != nil {
+		return nil, nil, err
+	}
+	b, ok := brokers[addr.scheme]
+	if !ok {
+		return nil, nil, exitErrorf(exitUsage, "the broker's scheme is %q, but must be amqp, amqps, kafka, nats, sqs, redis or rediss", addr.scheme)
+	}
+	return b, addr, nil
+}
+
+// checkRoute refuses the flags that are for another broker.
+func (b *broker) checkRoute(r route, redrive bool) error {
+	switch {
+	case r.copy && b != kafka:
+		return exitErrorf(exitUsage, "--copy is for Kafka, but the broker is %s", b.name)
+	case r.noDeliveryLimit && b != rabbitMQ:
+		return exitErrorf(exitUsage, "--assume-no-delivery-limit is for RabbitMQ, but the broker is %s", b.name)
+	case r.to != "" && b.target == targetRefused:
+		return exitErrorf(exitUsage, "%s takes no --to: each message returns to its origin", b.name)
+	case r.to == "" && b.target == targetRequired && redrive:
+		return exitErrorf(exitUsage, "%s needs --to, the queue in which the messages run again", b.name)
+	case r.from == "" || r.from == r.to:
+		return exitErrorf(exitUsage, "the dead-letter queue is %q, but must have a name, and another than --to", r.from)
+	}
+	return nil
+}
+
+func openRabbitMQ(_ context.Context, addr *address, r route) (idemdlq.Queue, func(), error) {
+	tlsConfig, err := addr.takeTLS()
+	mechanism := addr.take("sasl")
+	if err := cmp.Or(err, addr.checkAllTaken(), addr.checkOneHost()); err != nil {
+		return nil, nil, err
+	}
+	switch {
+	case mechanism != "" && mechanism != "plain" && mechanism != "external":
+		return nil, nil, exitErrorf(exitUsage, "the parameter sasl is %q, but must be plain or external", mechanism)
+	case mechanism != "external" && addr.user == "":
+		return nil, nil, exitErrorf(exitUsage, "the URL has no user, as in amqp://USER:PASSWORD@HOST")
+	}
+	server := "amqp://" + addr.hostPorts("5672")[0]
+	if tlsConfig != nil {
+		server = "amqps://" + addr.hostPorts("5671")[0]
+	}
+	dial := func() (*amqp.Connection, error) {
+		var auth amqp.Authentication = &amqp.PlainAuth{Username: addr.user, Password: addr.password}
+		if mechanism == "external" {
+			auth = &amqp.ExternalAuth{}
+		}
+		conn, err := amqp.DialConfig(server, amqp.Config{
+			SASL: []amqp.Authentication{auth}, Vhost: cmp.Or(addr.path, "/"),
+			TLSClientConfig: tlsConfig.Clone(), Dial: amqp.DefaultDial(connectTimeout),
+		})
+		return conn, connectError(addr, err)
+	}
+	var opts []idemamqp.DeadLettersOption
+	if r.noDeliveryLimit {
+		opts = append(opts, idemamqp.AssumeNoDeliveryLimit())
+	}
+	return idemamqp.NewDeadLetters(dial, r.from, r.to, opts...), func() {}, nil
+}
+
+func openKafka(ctx context.Context, addr *address, r route) (idemdlq.Queue, func(), error) {
+	tlsConfig, err := addr.takeTLS()
+	mechanism := addr.take("sasl")
+	if err := cmp.Or(err, addr.checkAllTaken(), addr.checkNoPath()); err != nil {
+		return nil, nil, err
+	}
+	opts := []kgo.Opt{kgo.SeedBrokers(addr.hostPorts("9092")...), kgo.ClientID("idem")}
+	if tlsConfig != nil {
+		opts = append(opts, kgo.DialTLSConfig(tlsConfig))
+	}
+	switch {
+	case mechanism == "plain":
+		opts = append(opts, kgo.SASL(plain.Auth{User: addr.user, Pass: addr.password}.AsMechanism()))
+	case mechanism == "scram-sha-256":
+		opts = append(opts, kgo.SASL(scram.Auth{User: addr.user, Pass: addr.password}.AsSha256Mechanism()))
+	case mechanism == "scram-sha-512":
+		opts = append(opts, kgo.SASL(scram.Auth{User: addr.user, Pass: addr.password}.AsSha512Mechanism()))
+	case mechanism != "" || addr.user != "":
+		return nil, nil, exitErrorf(exitUsage, "the parameter sasl is %q, but for a user must be plain, scram-sha-256 or scram-sha-512", mechanism)
+	}
+	client, err := kgo.NewClient(opts...)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := ping(ctx, addr, client.Ping); err != nil {
+		client.Close()
+		return nil, nil, err
+	}
+	letters := idemkafka.NewDeadLetters(client, r.from, r.to)
+	if r.copy {
+		return copying{letters}, client.Close, nil
+	}
+	return letters, client.Close, nil
+}
+
+// copying is a dead-letter topic whose redrive deletes nothing.
+type copying struct{ *idemkafka.DeadLetters }
+
+func (c copying) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (int, error) {
+	return c.Copy(ctx, filter, progress)
+}
+
+func openJetStream(ctx context.Context, addr *address, r route) (idemdlq.Queue, func(), error) {
+	tlsConfig, err := addr.takeTLS()
+	creds, domain := addr.take("creds"), addr.take("domain")
+	if err := cmp.Or(err, addr.checkAllTaken(), addr.checkNoPath()); err != nil {
+		return nil, nil, err
+	}
+	opts := []nats.Option{nats.Name("idem"), nats.Timeout(connectTimeout)}
+	if tlsConfig != nil {
+		opts = append(opts, nats.Secure(tlsConfig))
+	}
+	switch {
+	case creds != "":
+		opts = append(opts, nats.UserCredentials(creds))
+	case addr.password != "":
+		opts = append(opts, nats.UserInfo(addr.user, addr.password))
+	case addr.user != "":
+		opts = append(opts, nats.Token(addr.user))
+	}
+	conn, err := interruptible(ctx, func() (*nats.Conn, error) {
+		return nats.Connect(strings.Join(addr.hostPorts("4222"), ","), opts...)
+	})
+	if err != nil {
+		return nil, nil, connectError(addr, err)
+	}
+	var js jetstream.JetStream
+	if domain == "" {
+		js, err = jetstream.New(conn)
+	} else {
+		js, err = jetstream.NewWithDomain(conn, domain)
+	}
+	if err != nil {
+		conn.Close()
+		return nil, nil, err
+	}
+	return idemnats.NewDeadLetters(js, r.from), conn.Close, nil
+}
+
+func openSQS(ctx context.Context, addr *address, r route) (idemdlq.Queue, func(), error) {
+	endpoint, region := addr.take("endpoint"), addr.hosts[0]
+	if err := cmp.Or(addr.checkAllTaken(), addr.checkOneHost(), addr.checkNoPath()); err != nil {
+		return nil, nil, err
+	}
+	if addr.user != "" || strings.ContainsAny(region, ".:") {
+		return nil, nil, exitErrorf(exitUsage, "the URL must have a region alone, as in sqs://eu-west-1; see idem help urls")
+	}
+	settings, err := config.LoadDefaultConfig(ctx, config.WithRegion(region))
+	if err != nil {
+		return nil, nil, fmt.Errorf("reading the AWS configuration: %w", err)
+	}
+	client := sqs.NewFromConfig(settings, func(o *sqs.Options) {
+		if endpoint != "" {
+			o.BaseEndpoint = &endpoint
+		}
+	})
+	from, err := queueURL(ctx, client, r.from)
+	if err != nil {
+		return nil, nil, err
+	}
+	to, err := queueURL(ctx, client, r.to)
+	if err != nil {
+		return nil, nil, err
+	}
+	return idemsqs.NewDeadLetters(client, from, to), func() {}, nil
+}
+
+// queueURL looks up a queue that is given by its name.
+func queueURL(ctx context.Context, client *sqs.Client, queue string) (string, error) {
+	if queue == "" || strings.Contains(queue, "://") {
+		return queue, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 3*connectTimeout) // the credentials may take requests too
+	defer cancel()
+	found, err := client.GetQueueUrl(ctx, &sqs.GetQueueUrlInput{QueueName: &queue})
+	if err != nil {
+		return "", fmt.Errorf("looking up the queue %q: %w", queue, err)
+	}
+	return aws.ToString(found.QueueUrl), nil
+}
+
+func openRedisStreams(ctx context.Context, addr *address, r route) (idemdlq.Queue, func(), error) {
+	client, err := connectRedis(ctx, addr)
+	if err != nil {
+		return nil, nil, err
+	}
+	return idemredis.NewDeadLetters(client, r.from, r.to), func() { _ = client.Close() }, nil
+}

@@ -1,0 +1,124 @@
+package main
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"net/http"
+
+	"github.com/spf13/cobra"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemhttp"
+	"github.com/idem-go/idem/idemstore"
+)
+
+const selectorHelp = `A store keeps only a hash of the names, so they must be exactly those that the service uses:
+
+  --consumer NAME --queue QUEUE ID...     messages of an inbox, of First, or of a shared guard
+  --endpoint NAME --scope SCOPE KEY...    HTTP requests
+  --claim CLAIM...                        claims that "idem claims unfinished" has listed
+
+QUEUE and ID are the attributes "queue" and "id" of the consumer's log lines. Give --queue '' if the
+consumer's identities have no destination.`
+
+// selector has the flags that say what the arguments of a command name.
+type selector struct {
+	consumer, queue string
+	endpoint, scope string
+	byClaim         bool
+}
+
+func (s *selector) addFlags(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	flags.StringVar(&s.consumer, "consumer", "", "the `name` of the inbox's consumer, or of the shared guard")
+	flags.StringVar(&s.queue, "queue", "", "the messages' `queue`, topic or stream")
+	flags.StringVar(&s.endpoint, "endpoint", "", "the `name` of the HTTP endpoint")
+	flags.StringVar(&s.scope, "scope", "", "the requests' `scope`, usually the user")
+	flags.BoolVar(&s.byClaim, "claim", false, "the arguments are the ids of claims, in hexadecimal")
+	cmd.MarkFlagsOneRequired("consumer", "endpoint", "claim")
+	cmd.MarkFlagsMutuallyExclusive("consumer", "endpoint", "claim")
+	cmd.MarkFlagsRequiredTogether("consumer", "queue")
+	cmd.MarkFlagsRequiredTogether("endpoint", "scope")
+}
+
+// work is what one argument names.
+type work struct {
+	name        string
+	description string
+	candidates  []candidate
+}
+
+// candidate is a claim that a piece of work may have.
+type candidate struct {
+	kind string
+	id   idemstore.ID
+}
+
+func (s *selector) parse(args []string) ([]work, error) {
+	works := make([]work, len(args))
+	for i, arg := range args {
+		var err error
+		if works[i], err = s.parseOne(arg); err != nil {
+			return nil, exitError{err, exitUsage}
+		}
+	}
+	return works, nil
+}
+
+func (s *selector) parseOne(arg string) (work, error) {
+	switch {
+	case arg == "":
+		return work{}, errors.New("an argument is empty")
+	case s.byClaim:
+		id, err := hex.DecodeString(arg)
+		if err != nil || len(id) != len(idemstore.ID{}) {
+			return work{}, fmt.Errorf("the claim is %q, but must be 64 hexadecimal digits", arg)
+		}
+		return work{arg, "the id " + arg, []candidate{{"", idemstore.ID(id)}}}, nil
+	case s.endpoint != "":
+		// The endpoint only computes the id, so any runner and policy will do.
+		endpoint, err := idemhttp.New(&idemstore.ClaimFirst{Store: idemstore.NewMemory()}, s.endpoint,
+			idemhttp.Policy{Scope: func(*http.Request) string { return s.scope }})
+		if err != nil {
+			return work{}, err
+		}
+		description := fmt.Sprintf("the key %q of the scope %q at the endpoint %q", arg, s.scope, s.endpoint)
+		return work{arg, description, []candidate{{"request", endpoint.ID(s.scope, arg)}}}, nil
+	case s.consumer != "":
+		identity := idem.IDAt(arg, s.queue)
+		description := fmt.Sprintf("the message %q of the queue %q and the consumer %q", arg, s.queue, s.consumer)
+		return work{arg, description, []candidate{
+			{"inbox", idemstore.MessageID(s.consumer, identity)},
+			{"guard", idemstore.GuardID(s.consumer, identity)},
+		}}, nil
+	}
+	return work{}, errors.New("--consumer or --endpoint is empty")
+}
+
+// lookUp returns the claims of the works, and an error that names each work without one.
+func lookUp(ctx context.Context, store idemstore.Store, works []work) (claims []claimRow, err error) {
+	var missing []error
+	listed := map[idemstore.ID]bool{}
+	for _, w := range works {
+		known := false
+		for _, c := range w.candidates {
+			rec, found, err := store.Lookup(ctx, c.id)
+			if err != nil {
+				return nil, err
+			}
+			if found && !listed[c.id] {
+				claims, listed[c.id] = append(claims, newClaimRow(w.name, c.kind, rec)), true
+			}
+			known = known || found
+		}
+		if !known {
+			missing = append(missing, fmt.Errorf("no claim for %s", w.description))
+		}
+	}
+	if len(missing) > 0 {
+		err = exitErrorf(exitNotFound, "%w: it wasn't handled, its claim has expired, or a name is wrong", errors.Join(missing...))
+	}
+	return claims, err
+}

@@ -1,0 +1,238 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/idem-go/idem/idemdlq"
+)
+
+const dlqNames = `DLQ is the dead-letter queue, topic or stream. On JetStream it is the subject prefix of
+WithDeadLetterPrefix, and on SQS a queue's name or URL. A dead letter must meet all filters.`
+
+// dlqCommand has the flags of idem dlq.
+type dlqCommand struct {
+	*app
+	route  route
+	filter idemdlq.Filter
+	body   bool
+}
+
+func (a *app) dlqCommand() *cobra.Command {
+	c := &dlqCommand{app: a}
+	list := &cobra.Command{
+		Use:   "list DLQ",
+		Short: "List dead letters with their errors",
+		Long: `List dead letters with their errors, and leave them in the queue.
+
+` + dlqNames + `
+
+RabbitMQ and SQS show a message only by delivering it. There, the dead letters that a listing has
+passed are hidden from others until it ends, and it keeps a receipt for each: use --limit.`,
+		Example: `  idem dlq list orders.dead --limit 20
+  idem dlq list orders.dead --id order-17 --body`,
+		Args: cobra.ExactArgs(1),
+		RunE: a.action(c.runList),
+	}
+	list.Flags().BoolVar(&c.body, "body", false, "also print headers and bodies")
+
+	redrive := &cobra.Command{
+		Use:   "redrive DLQ",
+		Short: "Move dead letters back, so that they run again",
+		Long: `Move dead letters back, so that they run again.
+
+` + dlqNames + `
+
+RabbitMQ, SQS and Redis need --to. On JetStream each message returns to its subject, and on Kafka
+to its topic unless --to is given. On Kafka, JetStream and Redis every consumer group gets the
+messages again, and skips them only while it remembers their ids.
+
+A dead letter is removed after the broker has confirmed the new message. An interrupted redrive
+loses nothing and can be repeated; a message may then arrive twice, with the same id.`,
+		Example: `  idem dlq redrive orders.dead --to orders --limit 1
+  idem dlq redrive orders.dead --to orders --origin orders --yes`,
+		Args: cobra.ExactArgs(1),
+		RunE: a.action(c.runRedrive),
+	}
+	redrive.Flags().StringVar(&c.route.to, "to", "", "the `queue`, topic or stream in which the messages run again")
+	redrive.Flags().BoolVar(&c.route.copy, "copy", false, "Kafka: delete nothing, which allows any filter")
+	a.addYesFlag(redrive)
+
+	cmd := group("dlq", "List and redrive dead letters", list, redrive)
+	flags := cmd.PersistentFlags()
+	flags.StringVar(&a.broker, "broker", "", "the broker's `URL`, or $"+brokerVariable+"; see idem help urls")
+	flags.StringArrayVar(&c.filter.IDs, "id", nil, "only those with this `id` or message id; may be repeated")
+	flags.StringVar(&c.filter.Origin, "origin", "", "only those whose origin is this `name`, or goes on with / or @")
+	flags.IntVar(&c.filter.Limit, "limit", 0, "at most this `number` of them")
+	flags.BoolVar(&c.route.noDeliveryLimit, "assume-no-delivery-limit", false,
+		"RabbitMQ: read a queue whose delivery limit is unknown; if it has one, listings delete messages")
+	cmd.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
+		switch {
+		case cmd.Flag("limit").Changed && c.filter.Limit < 1:
+			return fmt.Errorf("--limit is %d, but must be at least 1", c.filter.Limit)
+		case slices.Contains(c.filter.IDs, ""):
+			return errors.New("--id is empty")
+		}
+		return nil
+	}
+	return cmd
+}
+
+func (c *dlqCommand) open(ctx context.Context, from string, redrive bool) (_ idemdlq.Queue, disconnect func(), _ error) {
+	b, addr, err := c.brokerAddress()
+	if err != nil {
+		return nil, nil, err
+	}
+	c.route.from = from
+	if err := b.checkRoute(c.route, redrive); err != nil {
+		return nil, nil, err
+	}
+	return b.open(ctx, addr, c.route)
+}
+
+func (c *dlqCommand) runList(ctx context.Context, args []string) error {
+	queue, disconnect, err := c.open(ctx, args[0], false)
+	if err != nil {
+		return err
+	}
+	defer disconnect()
+	listed, err := c.list(func(print func(row) error) error {
+		return c.visit(ctx, queue, c.filter, func(r letterRow) error { return print(r) })
+	})
+	if err == nil && listed == 0 {
+		c.stderr.printf("%q has no dead letters.", c.route.from)
+	}
+	return err
+}
+
+// visit lists dead letters, and fails if an id or the origin of the filter selects none.
+func (c *dlqCommand) visit(ctx context.Context, queue idemdlq.Queue, filter idemdlq.Filter, each func(letterRow) error) error {
+	missing, selected := slices.Clone(filter.IDs), 0
+	for letter, err := range queue.List(ctx, filter) {
+		if err != nil {
+			return err
+		}
+		if err := each(newLetterRow(letter, c.body)); err != nil {
+			return err
+		}
+		selected++
+		missing = slices.DeleteFunc(missing, func(id string) bool { return id == letter.ID || id == letter.MessageID })
+	}
+	if len(missing) > 0 && !filter.LimitReached(selected) {
+		return exitErrorf(exitNotFound, "the filter selects no dead letter of %q with the id %q", c.route.from, missing)
+	}
+	return c.checkOrigin(selected)
+}
+
+func (c *dlqCommand) checkOrigin(selected int) error {
+	if selected == 0 && c.filter.Origin != "" {
+		return exitErrorf(exitNotFound, "%q has no dead letter with the origin %q", c.route.from, c.filter.Origin)
+	}
+	return nil
+}
+
+func (c *dlqCommand) runRedrive(ctx context.Context, args []string) error {
+	queue, disconnect, err := c.open(ctx, args[0], true)
+	if err != nil {
+		return err
+	}
+	defer disconnect()
+	if !c.yes { // on RabbitMQ and SQS a preview costs a delivery
+		if err := c.preview(ctx, queue); err != nil {
+			return err
+		}
+	}
+	if err := c.confirm(ctx, c.plan()); err != nil {
+		return err
+	}
+	verb := "Moved"
+	if c.route.copy {
+		verb = "Copied"
+	}
+	progress := progress{stderr: c.stderr, verb: verb, noun: "dead letter", printed: time.Now()}
+	moved, err := queue.Redrive(ctx, c.filter, func(idemdlq.Letter) { progress.add(1) })
+	if err == nil {
+		err = c.checkOrigin(moved)
+	}
+	return errors.Join(err, c.report(verb, int64(moved), "dead letter"))
+}
+
+// preview shows the first of the selected dead letters.
+func (c *dlqCommand) preview(ctx context.Context, queue idemdlq.Queue) error {
+	filter := c.filter
+	if filter.Limit == 0 || filter.Limit > previewRows {
+		filter.Limit = previewRows + 1
+	}
+	var rows []letterRow
+	err := c.visit(ctx, queue, filter, func(r letterRow) error {
+		rows = append(rows, r)
+		return nil
+	})
+	if errors.Is(err, idemdlq.ErrRefused) { // the broker may still allow the redrive
+		c.stderr.printf("Not all dead letters can be shown: %s", commandTerms.Replace(err.Error()))
+	} else if err != nil {
+		return err
+	} else if len(rows) == 0 {
+		c.stderr.printf("%q has no dead letters now.", c.route.from)
+	}
+	err = preview(rows[:min(len(rows), previewRows)])
+	if len(rows) > previewRows {
+		c.stderr.printf("... and more")
+	}
+	return err
+}
+
+func (c *dlqCommand) plan() string {
+	verb, which, target := "moves", "all dead letters", "their origins"
+	if c.route.copy {
+		verb = "copies"
+	}
+	if c.filter.Limit > 0 {
+		which = "at most " + counted(c.filter.Limit, "dead letter")
+	}
+	if c.filter.IDs != nil {
+		which += fmt.Sprintf(" with the ids %q", c.filter.IDs)
+	}
+	if c.filter.Origin != "" {
+		which += fmt.Sprintf(" of the origin %q", c.filter.Origin)
+	}
+	if c.route.to != "" {
+		target = strconv.Quote(c.route.to)
+	}
+	return fmt.Sprintf("This %s %s from %q to %s, to run again.", verb, which, c.route.from, target)
+}
+
+type letterRow struct {
+	ID         string    `json:"id"`
+	MessageID  string    `json:"message_id"`
+	Origin     string    `json:"origin"`
+	Time       time.Time `json:"time,omitzero"`
+	Deliveries int       `json:"deliveries,omitzero"`
+	Error      string    `json:"error"`
+	*content
+}
+
+func newLetterRow(l idemdlq.Letter, withBody bool) letterRow {
+	r := letterRow{ID: l.ID, MessageID: l.MessageID, Origin: l.Origin, Time: l.Time.UTC(), Deliveries: l.Deliveries, Error: l.Error}
+	if withBody {
+		r.content = newContent(l.Headers, l.Body)
+	}
+	return r
+}
+
+func (r letterRow) columns() []column {
+	deliveries := ""
+	if r.Deliveries > 0 {
+		deliveries = strconv.Itoa(r.Deliveries)
+	}
+	return append([]column{
+		{"ID", r.ID}, {"MESSAGE ID", r.MessageID}, {"ORIGIN", r.Origin}, {"TIME", formatTime(r.Time)},
+		{"DELIVERIES", deliveries}, {"ERROR", r.Error},
+	}, r.content.columns()...)
+}

@@ -1,0 +1,214 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+	"text/tabwriter"
+	"time"
+	"unicode/utf16"
+	"unicode/utf8"
+)
+
+// row is a line of output. It is marshaled for --json.
+type row interface {
+	// columns returns the cells of a table's row, each with its heading.
+	columns() []column
+}
+
+type column struct{ heading, text string }
+
+// A table holds back so many rows or bytes, to align their columns.
+const (
+	alignedRows  = 1000
+	alignedBytes = 1 << 20
+)
+
+// printer writes rows as a table or as JSON, in constant memory.
+type printer struct {
+	out   *bufio.Writer
+	table *tabwriter.Writer // nil for JSON
+	rows  int
+	held  int // bytes in table
+}
+
+func newPrinter(w io.Writer, asJSON bool) *printer {
+	p := &printer{out: bufio.NewWriter(w)}
+	if !asJSON {
+		p.table = tabwriter.NewWriter(p.out, 0, 0, 2, ' ', 0)
+	}
+	return p
+}
+
+// list calls produce with a function that prints a row, and returns how many it has printed. The
+// rows before an error are printed too.
+func (a *app) list(produce func(print func(row) error) error) (rows int, err error) {
+	p := newPrinter(os.Stdout, a.json)
+	err = produce(p.print)
+	return p.rows, errors.Join(err, p.flush())
+}
+
+// printRows is list for rows that are at hand.
+func printRows[R row](p *printer, rows []R) error {
+	for _, r := range rows {
+		if err := p.print(r); err != nil {
+			return err
+		}
+	}
+	return p.flush()
+}
+
+func (p *printer) print(r row) error {
+	p.rows++
+	if p.table == nil {
+		return outputError(writeJSON(p.out, r))
+	}
+	var headings, cells []string
+	for _, c := range r.columns() {
+		headings, cells = append(headings, c.heading), append(cells, cell(c.text))
+	}
+	if p.rows == 1 {
+		fmt.Fprintln(p.table, strings.Join(headings, "\t"))
+	}
+	n, err := fmt.Fprintln(p.table, strings.Join(cells, "\t"))
+	if p.held += n; err == nil && (p.rows%alignedRows == 0 || p.held > alignedBytes) {
+		return p.flush()
+	}
+	return outputError(err)
+}
+
+func (p *printer) flush() error {
+	p.held = 0
+	if p.table != nil {
+		if err := p.table.Flush(); err != nil {
+			return outputError(err)
+		}
+	}
+	return outputError(p.out.Flush())
+}
+
+func outputError(err error) error {
+	if errors.Is(err, syscall.EPIPE) {
+		return exitError{err, exitClosedPipe}
+	}
+	return err
+}
+
+// report prints how many things a command has changed, as in "Discarded 2 messages."
+func (a *app) report(verb string, count int64, noun string) error {
+	if a.json {
+		return outputError(writeJSON(os.Stdout, map[string]int64{strings.ToLower(verb): count}))
+	}
+	_, err := fmt.Printf("%s %s.\n", verb, counted(count, noun))
+	return outputError(err)
+}
+
+func counted[N int | int64](count N, noun string) string {
+	if count == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", count, noun)
+}
+
+// writeJSON escapes more than encoding/json does: terminals also act on DEL, the C1 controls and
+// the marks of writing direction.
+func writeJSON(w io.Writer, value any) error {
+	var plain, line bytes.Buffer
+	encoder := json.NewEncoder(&plain)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(value); err != nil {
+		return err
+	}
+	for _, r := range plain.String() {
+		if r == '\n' || strconv.IsGraphic(r) {
+			line.WriteRune(r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			fmt.Fprintf(&line, `\u%04x`, unit)
+		}
+	}
+	_, err := line.WriteTo(w)
+	return err
+}
+
+// cell returns a text as it is, or quoted if it has characters that can't be seen.
+func cell(text string) string {
+	switch {
+	case text == "":
+		return "-"
+	case !isVisible(text), strings.TrimSpace(text) != text:
+		return strconv.QuoteToGraphic(text)
+	}
+	return text
+}
+
+func isVisible(text string) bool {
+	return utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !strconv.IsGraphic(r) })
+}
+
+// escape replaces the characters that can't be seen with Go's escapes.
+func escape(text string) string {
+	var escaped strings.Builder
+	for text != "" {
+		_, size := utf8.DecodeRuneInString(text)
+		char := text[:size]
+		if !isVisible(char) {
+			char = quotedContent(char)
+		}
+		escaped.WriteString(char)
+		text = text[size:]
+	}
+	return escaped.String()
+}
+
+// seconds is a duration that JSON has as a number of seconds.
+type seconds time.Duration
+
+func (s seconds) MarshalJSON() ([]byte, error) {
+	return json.Marshal(time.Duration(s).Round(time.Millisecond).Seconds())
+}
+
+func (s seconds) String() string { return time.Duration(s).Round(time.Second).String() }
+
+func formatTime(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return t.UTC().Format(time.RFC3339)
+}
+
+// content is the headers and the body of a message. Rows have it only with --body.
+type content struct {
+	Headers    map[string]string `json:"headers,omitempty"`
+	Body       *string           `json:"body,omitempty"`
+	BodyBase64 []byte            `json:"body_base64,omitempty"`
+}
+
+func newContent(headers map[string]string, body []byte) *content {
+	if !utf8.Valid(body) {
+		return &content{Headers: headers, BodyBase64: body}
+	}
+	return &content{Headers: headers, Body: new(string(body))}
+}
+
+func (c *content) columns() []column {
+	if c == nil {
+		return nil
+	}
+	headers, body := "", string(c.BodyBase64)
+	if len(c.Headers) > 0 {
+		headers = strings.TrimPrefix(fmt.Sprintf("%q", c.Headers), "map")
+	}
+	if c.Body != nil {
+		body = *c.Body
+	}
+	return []column{{"HEADERS", headers}, {"BODY", body}}
+}

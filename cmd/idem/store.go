@@ -1,0 +1,195 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/go-sql-driver/mysql"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
+	_ "modernc.org/sqlite" // it needs no cgo
+
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/redisstore"
+	"github.com/idem-go/idem/idemstore/sqlstore"
+)
+
+// claimStore is a store of either kind.
+type claimStore interface {
+	idemstore.Inspector
+	Diagnose(context.Context) ([]idemstore.Finding, error)
+}
+
+// dialects has the SQL stores by scheme. On PostgreSQL, sqlstore uses the tables of pgstore too.
+var dialects = map[string]sqlstore.Dialect{
+	"postgres":   sqlstore.PostgreSQL,
+	"postgresql": sqlstore.PostgreSQL,
+	"mysql":      sqlstore.MySQL,
+	"sqlite":     sqlstore.SQLite,
+}
+
+func (a *app) storeAddress() (*address, error) {
+	addr, err := addressFrom("--store", a.store, storeVariable)
+	if err != nil {
+		return nil, err
+	}
+	if _, isSQL := dialects[addr.scheme]; !isSQL && !addr.isRedis() {
+		return nil, exitErrorf(exitUsage, "the store's scheme is %q, but must be postgres, mysql, sqlite, redis or rediss", addr.scheme)
+	}
+	if a.schema != "" && (addr.isRedis() || addr.scheme == "sqlite") {
+		return nil, exitErrorf(exitUsage, "--schema is for PostgreSQL and MySQL, but the store is %s", addr.scheme)
+	}
+	return addr, nil
+}
+
+// withStore connects to the store, and closes it after use.
+func (a *app) withStore(ctx context.Context, use func(claimStore) error) error {
+	addr, err := a.storeAddress()
+	if err != nil {
+		return err
+	}
+	if !addr.isRedis() {
+		return a.withSQLStore(ctx, func(store *sqlstore.Store) error { return use(store) })
+	}
+	client, err := connectRedis(ctx, addr)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	return use(redisstore.New(client))
+}
+
+// withSQLStore is withStore for what Redis doesn't have.
+func (a *app) withSQLStore(ctx context.Context, use func(*sqlstore.Store) error) error {
+	addr, err := a.storeAddress()
+	if err != nil {
+		return err
+	}
+	db, err := connectSQL(ctx, addr, false)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	return use(a.newSQLStore(db, addr))
+}
+
+func (a *app) newSQLStore(db *sql.DB, addr *address) *sqlstore.Store {
+	return sqlstore.New(db, dialects[addr.scheme], sqlstore.WithSchema(a.schema))
+}
+
+// connectSQL creates a missing SQLite file only if createFile is set.
+func connectSQL(ctx context.Context, addr *address, createFile bool) (db *sql.DB, err error) {
+	switch addr.scheme {
+	case "postgres", "postgresql":
+		db, err = openDB(postgresConnector(addr))
+	case "mysql":
+		db, err = openDB(mysqlConnector(addr))
+	case "sqlite":
+		db, err = openSQLite(addr.path, createFile)
+	default:
+		err = exitErrorf(exitUsage, "the store is Redis, which has no tables and no outbox")
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := ping(ctx, addr, db.PingContext); err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	return db, nil
+}
+
+// ping makes the first request to a server, so that an error says which one can't be reached.
+func ping(ctx context.Context, addr *address, request func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	_, err := interruptible(ctx, func() (struct{}, error) { return struct{}{}, request(ctx) })
+	return connectError(addr, err)
+}
+
+func connectError(addr *address, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("connecting to %s at %s: %w", addr.scheme, cmp.Or(strings.Join(addr.hosts, ","), addr.path), err)
+}
+
+func openDB(connector driver.Connector, err error) (*sql.DB, error) {
+	if err != nil {
+		return nil, err
+	}
+	return sql.OpenDB(connector), nil
+}
+
+// postgresConnector keeps the password from pgx's parser, whose errors quote their input.
+func postgresConnector(addr *address) (driver.Connector, error) {
+	p, err := addr.takeTLSParams()
+	if err != nil {
+		return nil, err
+	}
+	if p.enabled {
+		addr.params.Set("sslmode", "verify-full")
+	}
+	for name, file := range map[string]string{"sslrootcert": p.ca, "sslcert": p.cert, "sslkey": p.key} {
+		if file != "" {
+			addr.params.Set(name, file)
+		}
+	}
+	password := cmp.Or(addr.take("password"), addr.password)
+	public := url.URL{Scheme: "postgres", Host: strings.Join(addr.hosts, ","), Path: "/" + addr.path, RawQuery: addr.query()}
+	if addr.user != "" {
+		public.User = url.User(addr.user)
+	}
+	config, err := pgx.ParseConfig(public.String())
+	if err != nil {
+		return nil, exitError{err, exitUsage}
+	}
+	config.Password = cmp.Or(password, config.Password)
+	return stdlib.GetConnector(*config), nil
+}
+
+func mysqlConnector(addr *address) (driver.Connector, error) {
+	tlsConfig, err := addr.takeTLS()
+	if err := cmp.Or(err, addr.checkOneHost()); err != nil {
+		return nil, err
+	}
+	if addr.path == "" {
+		return nil, exitErrorf(exitUsage, "the URL names no database, as in mysql://HOST/DATABASE")
+	}
+	password := cmp.Or(addr.take("password"), addr.password) // the driver would send it as a variable
+	config, err := mysql.ParseDSN("/?" + addr.query())
+	if err != nil {
+		return nil, exitError{err, exitUsage}
+	}
+	config.User, config.Passwd, config.DBName = addr.user, password, addr.path
+	config.Net, config.Addr, config.TLS = "tcp", addr.hostPorts("3306")[0], tlsConfig
+	config.Logger = &mysql.NopLogger{} // it repeats the errors that the calls return
+	return mysql.NewConnector(config)
+}
+
+func openSQLite(file string, create bool) (*sql.DB, error) {
+	mode := "rwc"
+	if !create {
+		mode = "rw"
+		if _, err := os.Stat(file); err != nil { // SQLite's own error doesn't give the cause
+			return nil, fmt.Errorf("opening the SQLite file: %w", err)
+		}
+	}
+	absolute, err := filepath.Abs(file)
+	if err != nil {
+		return nil, err
+	}
+	uri := url.URL{
+		Scheme:   "file",
+		Path:     "/" + strings.TrimPrefix(filepath.ToSlash(absolute), "/"),
+		RawQuery: "mode=" + mode + "&_pragma=busy_timeout(10000)",
+	}
+	return sql.Open("sqlite", uri.String())
+}
