@@ -103,6 +103,7 @@ func TestTheLogCountsEveryDroppedCompletion(t *testing.T) {
 		drop("b", 7)
 		s.down.Store(false)
 		time.Sleep(probeEvery)
+		synctest.Wait() // the guard may probe, and log, at this instant
 		handle(t, g, order)
 		require.Contains(t, log.String(), "dropped=7 ", "or when the store is back")
 		require.Equal(t, 3, strings.Count(log.String(), "dropped="))

@@ -277,6 +277,7 @@ func TestStoreDown(t *testing.T) {
 		require.Equal(t, calls, s.calls.Load(), "the store isn't asked for half a second")
 		s.down.Store(false)
 		time.Sleep(probeEvery)
+		synctest.Wait() // a renewal may take the probe of this instant
 		_, _ = g.TryBegin(t.Context(), idem.ID("d"))
 		require.False(t, g.StoreDown())
 	})
