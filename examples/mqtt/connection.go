@@ -110,9 +110,11 @@ func (c *connection) subscribe(ctx context.Context) error {
 
 // receive is called by paho for one message after the other.
 func (c *connection) receive(p paho.PublishReceived) (bool, error) {
-	c.mu.Lock()
-	c.pending = append(c.pending, p.Packet)
-	c.mu.Unlock()
+	if p.Packet.QoS > 0 {
+		c.mu.Lock()
+		c.pending = append(c.pending, p.Packet)
+		c.mu.Unlock()
+	}
 	c.deliver(p.Packet)
 	return true, nil
 }
@@ -127,6 +129,9 @@ func (c *connection) deliver(msg *paho.Publish) {
 
 // ack sends the acks that are due. MQTT requires them in the order in which the messages arrived.
 func (c *connection) ack(ctx context.Context, msg *paho.Publish) error {
+	if msg.QoS == 0 { // its publisher has asked for no acks
+		return nil
+	}
 	defer c.closeWith(ctx)()
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 
+	"github.com/eclipse/paho.golang/paho"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -78,6 +80,18 @@ func TestAcksKeepTheOrderOfArrival(t *testing.T) {
 	}
 }
 
+func TestAMessageWithQoS0NeedsNoAck(t *testing.T) {
+	t.Parallel()
+	b := newBroker(t)
+	deliveries := make(chan *Delivery)
+	conn, err := connect(t.Context(), b.subscription, 10, deliveries)
+	require.NoError(t, err)
+	defer conn.disconnect()
+	_, err = b.publisher.Publish(t.Context(), &paho.Publish{Topic: "orders"})
+	require.NoError(t, err)
+	require.NoError(t, (<-deliveries).Ack(t.Context()))
+}
+
 func TestACutIsReportedWhileAllWorkersAreBusyAndTheRedeliveryIsSkipped(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t)
@@ -129,6 +143,23 @@ func TestADeadLetterWaitsForASubscriber(t *testing.T) {
 	require.Equal(t, "orders", letter.Properties.User.Get(topicProperty))
 	require.Contains(t, letter.Properties.User.Get(errorProperty), `two\nlines`)
 	require.EqualValues(t, 1, runs.Load())
+}
+
+func TestMessagesBeyondThePrefetchDontBlockDeadLetters(t *testing.T) {
+	t.Parallel()
+	b := newBroker(t)
+	b.collectDeadLetters(t)
+	var ids []string
+	for n := range 100 {
+		ids = append(ids, fmt.Sprint(n))
+	}
+	b.publish(t, ids...)
+	receiver := &idem.Receiver[*Delivery]{
+		MaxAttempts: 1, MaxUnsettled: 4, Logger: slog.New(slog.DiscardHandler),
+		Handle: func(context.Context, *Delivery) error { return errors.New("poison") },
+	}
+	start(t, func(ctx context.Context) error { return Run(ctx, receiver, 4, b.subscription) })
+	require.ElementsMatch(t, ids, b.deadIDs(t, len(ids)))
 }
 
 func TestConsumeChargesABacklogOnceAndRejectsBadOrders(t *testing.T) {

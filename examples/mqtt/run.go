@@ -31,7 +31,10 @@ func Run(ctx context.Context, receiver *idem.Receiver[*Delivery], workers int, s
 	defer link.Close()
 	_, unsettled := receiver.Limits(workers)
 	prefetch := uint16(min(unsettled, math.MaxUint16))
-	deliveries := make(chan *Delivery)
+
+	// A broker may send more than the prefetch, as Mosquitto 2.0.11 does. Without room for each
+	// packet id, paho would stop reading, and miss the confirmations of dead letters.
+	deliveries := make(chan *Delivery, math.MaxUint16)
 
 	// The connection outlasts ctx, so that the last handlers can still ack.
 	connected, disconnect := context.WithCancel(context.WithoutCancel(ctx))
