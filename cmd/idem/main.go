@@ -96,29 +96,47 @@ There is no default address: give a URL with --store or --broker, or in ` + stor
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.PersistentFlags().BoolVar(&a.json, "json", false, "print one JSON object on each line")
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
+	root.InitDefaultCompletionCmd()
+	root.InitDefaultHelpCmd()
+	for _, cmd := range root.Commands() {
+		switch cmd.Name() {
+		case "completion":
+			requireSubcommand(cmd)
+		case "help":
+			cmd.Args = checkHelpTopic
+		}
+	}
 	return root
 }
 
-// group returns a command that only has subcommands. Cobra itself would respond to a mistyped
-// subcommand with the help and success.
-func group(name, short string, subcommands ...*cobra.Command) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:                        name,
-		Short:                      short,
-		SuggestionsMinimumDistance: 2,
-		Args: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return nil
-			}
-			if similar := cmd.SuggestionsFor(args[0]); len(similar) > 0 {
-				return fmt.Errorf("unknown command %q; did you mean %q?", args[0], similar[0])
-			}
-			return fmt.Errorf("unknown command %q", args[0])
-		},
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+func checkHelpTopic(help *cobra.Command, args []string) error {
+	if _, rest, err := help.Root().Find(args); err != nil || len(rest) > 0 {
+		return fmt.Errorf("there is no help on %q", strings.Join(args, " "))
 	}
+	return nil
+}
+
+// group returns a command that only has subcommands.
+func group(name, short string, subcommands ...*cobra.Command) *cobra.Command {
+	cmd := &cobra.Command{Use: name, Short: short}
 	cmd.AddCommand(subcommands...)
+	requireSubcommand(cmd)
 	return cmd
+}
+
+// requireSubcommand makes a mistyped subcommand an error. Cobra would print the help and succeed.
+func requireSubcommand(cmd *cobra.Command) {
+	cmd.SuggestionsMinimumDistance = 2
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 {
+			return nil
+		}
+		if similar := cmd.SuggestionsFor(args[0]); len(similar) > 0 {
+			return fmt.Errorf("unknown command %q; did you mean %q?", args[0], similar[0])
+		}
+		return fmt.Errorf("unknown command %q", args[0])
+	}
 }
 
 // action returns the RunE of a command. Errors that come before it are those of the command line.

@@ -134,15 +134,14 @@ func (c *outboxCommand) runStats(ctx context.Context, wanted []string) error {
 func (c *outboxCommand) runParked(ctx context.Context, args []string) error {
 	return c.withOutbox(ctx, args[0], func(outbox *sqlstore.Outbox) error {
 		listed, err := c.list(func(print func(row) error) error {
-			left := c.limit
+			var printed uint
 			for rec, err := range outbox.AllParked(ctx) {
 				if err == nil {
 					err = print(newParkedRow(rec, c.body))
 				}
-				if err != nil || left == 1 {
+				if printed++; err != nil || printed == c.limit {
 					return err
 				}
-				left = max(left, 1) - 1 // 0 stays: no limit
 			}
 			return nil
 		})

@@ -1,0 +1,151 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/creack/pty"
+	"github.com/stretchr/testify/require"
+)
+
+// patience bounds each wait, on a starved machine too.
+const patience = 3 * time.Minute
+
+var binaryDir string
+
+func TestMain(m *testing.M) {
+	var err error
+	if binaryDir, err = os.MkdirTemp("", "idem-binary"); err != nil {
+		panic(err)
+	}
+	defer os.RemoveAll(binaryDir)
+	m.Run()
+}
+
+var buildBinary = sync.OnceValues(func() (string, error) {
+	binary := filepath.Join(binaryDir, "idem")
+	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", binary, ".").CombinedOutput(); err != nil {
+		return "", fmt.Errorf("%w: %s", err, out)
+	}
+	return binary, nil
+})
+
+// shell runs the binary with these variables, and none of the test's own.
+type shell struct {
+	env  []string
+	args []string // follow those of each call
+}
+
+func (s shell) command(t *testing.T, args ...string) *exec.Cmd {
+	t.Helper()
+	binary, err := buildBinary()
+	require.NoError(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	t.Cleanup(cancel)
+	cmd := exec.CommandContext(ctx, binary, append(args, s.args...)...)
+	cmd.Dir = t.TempDir()
+	cmd.Env = append([]string{
+		"HOME=" + cmd.Dir, "AWS_EC2_METADATA_DISABLED=true", "AWS_ACCESS_KEY_ID=made-up", "AWS_SECRET_ACCESS_KEY=made-up",
+	}, s.env...)
+	return cmd
+}
+
+type output struct{ stdout, stderr string }
+
+// run requires an exit code.
+func (s shell) run(t *testing.T, code int, args ...string) output {
+	t.Helper()
+	var stdout, stderr bytes.Buffer
+	cmd := s.command(t, args...)
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	err := cmd.Run()
+	require.Equal(t, code, cmd.ProcessState.ExitCode(), "idem %q: %v\n%s%s", args, err, &stdout, &stderr)
+	return output{stdout.String(), stderr.String()}
+}
+
+// object is a line of --json, as a script sees it.
+type object map[string]any
+
+func (s shell) json(t *testing.T, code int, args ...string) (objects []object) {
+	t.Helper()
+	for line := range strings.Lines(s.run(t, code, append(args, "--json")...).stdout) {
+		var o object
+		require.NoError(t, json.Unmarshal([]byte(line), &o), line)
+		objects = append(objects, o)
+	}
+	return objects
+}
+
+// field returns one field of each object, as text.
+func field(objects []object, name string) (values []string) {
+	for _, o := range objects {
+		values = append(values, fmt.Sprint(o[name]))
+	}
+	return values
+}
+
+// terminal is the binary on a pseudo-terminal.
+type terminal struct {
+	t      *testing.T
+	cmd    *exec.Cmd
+	tty    *os.File
+	screen []byte
+}
+
+func (s shell) onTerminal(t *testing.T, args ...string) *terminal {
+	t.Helper()
+	cmd := s.command(t, args...)
+	tty, err := pty.Start(cmd)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = tty.Close() })
+	return &terminal{t: t, cmd: cmd, tty: tty}
+}
+
+// awaitQuestion reports false if the command has ended without asking.
+func (term *terminal) awaitQuestion() bool {
+	for chunk := make([]byte, 4096); !bytes.HasSuffix(term.screen, []byte("[y/N] ")); {
+		n, err := term.tty.Read(chunk)
+		if term.screen = append(term.screen, chunk[:n]...); err != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// answer waits for the question, types the keys, and waits for the end.
+func (term *terminal) answer(keys string) (screen string, code int) {
+	term.t.Helper()
+	require.True(term.t, term.awaitQuestion(), "no question in:\n%s", term.screen)
+	_, err := term.tty.WriteString(keys)
+	require.NoError(term.t, err)
+	return term.wait()
+}
+
+func (term *terminal) wait() (screen string, code int) {
+	rest, _ := io.ReadAll(term.tty) // Linux ends it with an error
+	_ = term.cmd.Wait()
+	return strings.ReplaceAll(string(term.screen)+string(rest), "\r\n", "\n"), term.cmd.ProcessState.ExitCode()
+}
+
+const ctrlC = "\x03"
+
+func uniqueName() string { return "cli_" + strings.ToLower(rand.Text()[:16]) }
+
+// hostile would clear a terminal, begin a new line and column, and turn the writing direction.
+const hostile = "a\x1b[2J\nb\tc\u009b\x7f\u202e"
+
+func requireHarmless(t *testing.T, text string) {
+	t.Helper()
+	require.False(t, strings.ContainsAny(text, "\x1b\t\u009b\x7f\u202e") || strings.Contains(text, "\nb"), "%q", text)
+}

@@ -1,0 +1,138 @@
+package main
+
+import (
+	"fmt"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// requireFindings compares each finding as "part severity kind", and returns their texts.
+func requireFindings(t *testing.T, sh shell, want ...string) string {
+	t.Helper()
+	code := 0
+	if strings.Contains(strings.Join(want, ""), " error ") {
+		code = exitUnhealthy
+	}
+	var got []string
+	results := sh.json(t, code, "doctor")
+	for _, r := range results {
+		if r["severity"] != "ok" {
+			require.NotEmpty(t, r["fix"])
+			got = append(got, fmt.Sprint(r["part"], " ", r["severity"], " ", r["kind"]))
+		}
+	}
+	require.Equal(t, want, got, "%v", results)
+	return fmt.Sprint(results)
+}
+
+func TestDoctorChecksTables(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, d *database) {
+		requireFindings(t, d.shell, "claims error no-table", "outbox error no-table")
+		require.NoError(t, d.store.Migrate(t.Context()))
+		requireFindings(t, d.shell, "outbox warning no-table")
+		d.run(t, exitUnhealthy, "doctor", "outbox")
+
+		d.migrated(t)
+		for table, index := range map[string]string{"idem_claims": "idem_claims_expires_at", "idem_outbox": "idem_outbox_lanes"} {
+			if d.kind == "mysql" {
+				d.exec(t, "DROP INDEX "+index+" ON "+d.table(table))
+			} else {
+				d.exec(t, "DROP INDEX "+d.table(index))
+			}
+		}
+		require.Regexp(t, "expires_at.*idem_outbox_lanes", requireFindings(t, d.shell, "claims warning schema", "outbox error schema"))
+
+		d.exec(t, "ALTER TABLE "+d.table("idem_claims")+" DROP COLUMN fingerprint")
+		require.Contains(t, d.run(t, exitUnhealthy, "doctor", "claims").stdout, "fingerprint")
+	})
+}
+
+func TestDoctorChecksOutboxesAndChangesNothing(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, d *database) {
+		handled(t, d.migrated(t).store, messageClaim("m"))
+		outbox := d.enqueue(t, "events", events(2)...)
+		require.Contains(t, requireFindings(t, d.shell, "outbox error no-relay"), "never had a relay")
+		park(t, outbox, "too large", 1)
+		requireFindings(t, d.shell, "outbox warning parked")
+		require.NoError(t, outbox.Release(t.Context(), "relay"))
+		require.Contains(t, requireFindings(t, d.shell, "outbox error no-relay", "outbox warning parked"), "no relay for")
+
+		requireStats(t, outbox, 2, 1)
+		require.Equal(t, "handled", stateOf(t, d.store, messageClaim("m")))
+	})
+}
+
+func (d *database) withURL(t *testing.T, change func(*url.URL)) shell {
+	changed := mustParseURL(t, d.url)
+	change(changed)
+	return shell{env: []string{"IDEM_STORE=" + changed.String()}, args: d.args}
+}
+
+func (d *database) withParam(t *testing.T, param string) shell {
+	return d.withURL(t, func(u *url.URL) { u.RawQuery = strings.TrimPrefix(u.RawQuery+"&"+param, "&") })
+}
+
+// awkwardPassword needs percent-encoding in a URL.
+const awkwardPassword = "s3/c?r#e%t @:+"
+
+func TestDoctorChecksPermissions(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, d *database) {
+		user := uniqueName()
+		switch d.migrated(t).kind {
+		case "postgres":
+			d.exec(t, "CREATE USER "+user+" PASSWORD '"+awkwardPassword+"'; GRANT USAGE ON SCHEMA "+d.schema+" TO "+user)
+			defer d.exec(t, "DROP OWNED BY "+user+"; DROP USER "+user)
+		case "mysql":
+			d.exec(t, "CREATE USER "+user+" IDENTIFIED BY '"+awkwardPassword+"'")
+			defer d.exec(t, "DROP USER "+user)
+		default:
+			return // SQLite has no users
+		}
+		grant := func(privileges, table string) { d.exec(t, "GRANT "+privileges+" ON "+d.table(table)+" TO "+user) }
+		grant("SELECT, INSERT, UPDATE", "idem_claims")
+		grant("INSERT, UPDATE, DELETE", "idem_outbox")
+		grant("SELECT, INSERT, UPDATE", "idem_outbox_leases")
+		sh := d.withURL(t, func(u *url.URL) { u.User = url.UserPassword(user, awkwardPassword) })
+		require.Regexp(t, "GRANT DELETE ON .*idem_claims.*GRANT SELECT ON .*idem_outbox",
+			requireFindings(t, sh, "claims error permission", "outbox error permission"))
+
+		grant("DELETE", "idem_claims")
+		grant("SELECT", "idem_outbox")
+		requireFindings(t, sh)
+	})
+}
+
+func TestDoctorFindsAReadOnlyConnection(t *testing.T) {
+	t.Parallel()
+	postgres, mysql := newPostgres(t).migrated(t), newMySQL(t).migrated(t)
+	var variable, value string // its name depends on the server's version
+	require.NoError(t, mysql.db.QueryRow("SHOW VARIABLES WHERE variable_name IN ('transaction_read_only', 'tx_read_only')").Scan(&variable, &value))
+	for _, sh := range []shell{postgres.withParam(t, "default_transaction_read_only=on"), mysql.withParam(t, variable+"=1")} {
+		requireFindings(t, sh, "claims error read-only", "outbox error read-only")
+	}
+}
+
+func TestDoctorChecksRedis(t *testing.T) {
+	t.Parallel()
+	client := startRedis(t, "--appendonly", "yes")
+	do := func(args ...any) { require.NoError(t, client.Do(t.Context(), args...).Err()) }
+	as := func(user string) shell {
+		return shell{env: []string{"IDEM_STORE=redis://" + user + client.Options().Addr}}
+	}
+	requireFindings(t, as(""))
+	require.Contains(t, client.Info(t.Context(), "persistence").Val(), "rdb_changes_since_last_save:0\r")
+
+	do("ACL", "SETUSER", "service", "on", ">secret", "~idem:*", "+set", "+get", "+pttl", "+eval", "+info", "+getrange")
+	require.Regexp(t, `\+del.*\+scan`, requireFindings(t, as("service:secret@"), "claims error permission", "claims warning permission"))
+
+	do("CONFIG", "SET", "maxmemory", "1gb")
+	do("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+	do("CONFIG", "SET", "appendonly", "no")
+	require.Regexp(t, "allkeys-lru.*appendonly", requireFindings(t, as(""), "claims error setting", "claims warning setting"))
+
+	replica := startRedis(t, "--replicaof", "127.0.0.1", strings.TrimPrefix(client.Options().Addr, "127.0.0.1:"))
+	requireFindings(t, shell{env: []string{"IDEM_STORE=redis://" + replica.Options().Addr}}, "claims error read-only", "claims warning setting")
+}

@@ -1,0 +1,112 @@
+package main
+
+import (
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore/sqlstore"
+)
+
+func (d *database) enqueue(t *testing.T, name string, msgs ...idemoutbox.Message) *sqlstore.Outbox {
+	outbox := d.store.Outbox(name)
+	tx, err := d.db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	require.NoError(t, outbox.Enqueue(t.Context(), tx, msgs...))
+	require.NoError(t, tx.Commit())
+	return outbox
+}
+
+// park does what a relay does, and keeps the lease.
+func park(t *testing.T, outbox *sqlstore.Outbox, cause string, seqs ...int64) {
+	held, err := outbox.Acquire(t.Context(), "relay", time.Hour)
+	require.NoError(t, err)
+	require.True(t, held)
+	for _, seq := range seqs {
+		require.NoError(t, outbox.Fail(t.Context(), "relay", []idemoutbox.Failure{{Seq: seq, Attempts: 1, Error: cause, Park: true}}))
+	}
+}
+
+func events(n int) (msgs []idemoutbox.Message) {
+	for i := range n {
+		msgs = append(msgs, idemoutbox.Message{ID: "e" + strconv.Itoa(i+1), Topic: "orders", Key: strconv.Itoa(i), Body: []byte("{}")})
+	}
+	return msgs
+}
+
+func requireStats(t *testing.T, outbox *sqlstore.Outbox, backlog, parked int64) {
+	t.Helper()
+	stats, err := outbox.Stats(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, []int64{backlog, parked}, []int64{stats.Backlog, stats.Parked})
+}
+
+func TestOutboxStats(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, d *database) {
+		require.Contains(t, d.run(t, exitFailed, "outbox", "stats").stderr, `"idem migrate outbox" creates`)
+		d.migrated(t)
+		park(t, d.enqueue(t, "events", events(3)...), "too large", 2)
+		d.enqueue(t, "mail", events(1)...)
+		stopped := d.store.Outbox("stopped")
+		park(t, stopped, "")
+		require.NoError(t, stopped.Release(t.Context(), "relay"))
+
+		stats := d.json(t, 0, "outbox", "stats")
+		require.Equal(t, []string{"events", "mail", "stopped"}, field(stats, "outbox"))
+		require.Equal(t, []string{"3", "1", "0"}, field(stats, "backlog"))
+		require.Equal(t, []string{"1", "0", "0"}, field(stats, "parked"))
+		require.Equal(t, []string{"true", "false", "false"}, field(stats, "relay_active"))
+		require.Positive(t, stats[0]["oldest_age"])
+		require.InDelta(t, 3600, stats[0]["lease_left"], 1800)
+		require.Nil(t, stats[1]["lease_left"])
+		require.Negative(t, stats[2]["lease_left"])
+		require.Regexp(t, `^OUTBOX .*\nstopped +0 +0 +- +none for \w+\n$`, d.run(t, 0, "outbox", "stats", "stopped").stdout)
+
+		for _, args := range [][]string{{"stats", "evnets"}, {"parked", "evnets"}, {"retry", "evnets", "--all", "--yes"}} {
+			out := d.run(t, exitNotFound, append([]string{"outbox"}, args...)...)
+			require.Contains(t, out.stderr, `no outbox "evnets"; the store has ["events" "mail" "stopped"]`)
+		}
+		require.Len(t, d.json(t, 0, "outbox", "stats"), 3)
+	})
+}
+
+func TestParkedMessagesAreResolved(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, d *database) {
+		msgs := events(5)
+		msgs[0].Key, msgs[0].Headers, msgs[0].Body = hostile, map[string]string{"h": hostile}, []byte("\xff\x1b")
+		outbox := d.migrated(t).enqueue(t, "events", msgs...)
+		park(t, outbox, hostile, 1, 2, 3, 5)
+
+		parked := d.json(t, 0, "outbox", "parked", "events", "--body")
+		require.Equal(t, []string{"1", "2", "3", "5"}, field(parked, "seq"))
+		require.Equal(t, []any{hostile, "/xs=", "{}"}, []any{parked[0]["error"], parked[0]["body_base64"], parked[1]["body"]})
+		require.Equal(t, []string{"<nil>", "<nil>"}, field(d.json(t, 0, "outbox", "parked", "events", "--limit", "2"), "body"))
+		requireHarmless(t, d.run(t, 0, "outbox", "parked", "events", "--body").stdout)
+
+		requireHarmless(t, d.run(t, exitUsage, "outbox", "discard", "events", "1").stderr)
+		require.Contains(t, d.run(t, exitNotFound, "outbox", "discard", "events", "1", "4", "--yes").stderr, "the seq 4")
+		requireStats(t, outbox, 5, 4)
+
+		require.Equal(t, "Discarded 1 message.\n", d.run(t, 0, "outbox", "discard", "events", "1", "--yes").stdout)
+		require.Equal(t, "Retried 2 messages.\n", d.run(t, 0, "outbox", "retry", "events", "2", "3", "--yes").stdout)
+		requireStats(t, outbox, 4, 1)
+	})
+}
+
+func TestAllMeansTheMessagesThatWereShown(t *testing.T) {
+	t.Parallel()
+	d := newSQLite(t).migrated(t)
+	outbox := d.enqueue(t, "events", events(13)...)
+	park(t, outbox, "too large", 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12)
+	term := d.onTerminal(t, "outbox", "discard", "events", "--all")
+	require.True(t, term.awaitQuestion())
+	park(t, outbox, "too large", 13)
+
+	screen, code := term.answer("yes\n")
+	require.Zero(t, code, screen)
+	require.Contains(t, screen, "... and 2 more\nThis deletes 12 messages")
+	requireStats(t, outbox, 1, 1)
+}
