@@ -20,8 +20,8 @@ const selectorHelp = `A store keeps only a hash of the names, so they must be ex
   --endpoint NAME --scope SCOPE KEY...    HTTP requests
   --claim CLAIM...                        claims that "idem claims unfinished" has listed
 
-QUEUE and ID are the attributes "queue" and "id" of the consumer's log lines. Give --queue '' if the
-consumer's identities have no destination.`
+QUEUE and ID are the attributes "queue" and "id" of the consumer's log lines. On JetStream the queue is
+STREAM/CONSUMER, and on Redis STREAM/GROUP. Give --queue '' if the identities have no destination.`
 
 // selector has the flags that say what the arguments of a command name.
 type selector struct {

@@ -71,7 +71,10 @@ func TestAForgottenRequestRunsAgain(t *testing.T) {
 		post := func() {
 			r := httptest.NewRequest(http.MethodPost, "/", nil)
 			r.Header.Set("Idempotency-Key", "k1")
-			endpoint.Handler(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { runs++ })).ServeHTTP(httptest.NewRecorder(), r)
+			endpoint.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				runs++
+				w.WriteHeader(http.StatusCreated)
+			})).ServeHTTP(httptest.NewRecorder(), r)
 		}
 		forget := []string{"claims", "forget", "--endpoint", "pay", "--scope", "alice", "k1"}
 		post()

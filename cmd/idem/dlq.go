@@ -54,7 +54,12 @@ to its topic unless --to is given. On Kafka, JetStream and Redis every consumer 
 messages again, and skips them only while it remembers their ids.
 
 A dead letter is removed after the broker has confirmed the new message. An interrupted redrive
-loses nothing and can be repeated; a message may then arrive twice, with the same id.`,
+loses nothing and can be repeated; a message may then arrive twice, with the same id.
+
+A replica that saw a message fail within the last hour, but did not reject it, still counts those
+failures, and may give it only one attempt. On Kafka and under Watermill, where a redrive looks like
+a redelivery, it gives it none if its own rejection failed in the last 35 seconds, or if the last two
+runs there lost their delivery. Redrive such a message again.`,
 		Example: `  idem dlq redrive orders.dead --to orders --limit 1
   idem dlq redrive orders.dead --to orders --origin orders --yes`,
 		Args: cobra.ExactArgs(1),
@@ -189,7 +194,7 @@ func (c *dlqCommand) preview(ctx context.Context, queue idemdlq.Queue) error {
 }
 
 func (c *dlqCommand) plan() string {
-	verb, which, target := "moves", "all dead letters", "their origins"
+	verb, which, target := "moves", "all dead letters", "the original queue"
 	if c.route.copy {
 		verb = "copies"
 	}

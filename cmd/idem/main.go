@@ -55,8 +55,7 @@ func (a *app) run(ctx context.Context) int {
 	case code == exitClosedPipe:
 		return code
 	case ctx.Err() != nil:
-		a.stderr.printf("idem: interrupted")
-		return exitInterrupted
+		code, err = exitInterrupted, fmt.Errorf("interrupted: %w", err)
 	case !a.started:
 		code = exitUsage
 	}

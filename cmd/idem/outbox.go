@@ -225,7 +225,7 @@ func (c *outboxCommand) resolve(ctx context.Context, outbox *sqlstore.Outbox, na
 const resolveBatch = 500
 
 // apply stops between statements, so that its count is true after an interrupt too.
-func (c *outboxCommand) apply(ctx context.Context, outbox idemoutbox.Admin, seqs []int64, how resolution) (changed int64, _ error) {
+func (c *outboxCommand) apply(ctx context.Context, outbox idemoutbox.Admin, seqs []int64, how resolution) (int64, error) {
 	progress := progress{stderr: c.stderr, verb: how.done, noun: "message", printed: time.Now()}
 	for batch := range slices.Chunk(seqs, resolveBatch) {
 		if err := ctx.Err(); err != nil {

@@ -1,0 +1,51 @@
+package main
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func FuzzOutputIsVisible(f *testing.F) {
+	for _, text := range []string{hostile, "\xff", "é😀\U000e0001", " padded ", ""} {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		require.True(t, isVisible(cell(text)), "%q", cell(text))
+		require.True(t, isVisible(escape(text)), "%q", escape(text))
+
+		var line strings.Builder
+		var decoded string
+		require.NoError(t, writeJSON(&line, text))
+		require.True(t, isVisible(strings.TrimSuffix(line.String(), "\n")), "%q", &line)
+		require.NoError(t, json.Unmarshal([]byte(line.String()), &decoded))
+		require.Equal(t, string([]rune(text)), decoded)
+	})
+}
+
+func TestATableHoldsBackOnlySomeRows(t *testing.T) {
+	for rows, r := range map[int]parkedRow{alignedRows: {}, 2: {Error: strings.Repeat("e", alignedBytes/2)}} {
+		var out strings.Builder
+		p := newPrinter(&out, false)
+		for range rows {
+			require.NoError(t, p.print(r))
+		}
+		require.Equal(t, rows+1, strings.Count(out.String(), "\n"))
+	}
+}
+
+func TestASlowRunShowsProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		p := progress{stderr: newMessages(&out, nil), verb: "Moved", noun: "letter", printed: time.Now()}
+		p.add(1)
+		time.Sleep(progressInterval)
+		p.add(1)
+		p.add(1)
+		require.Equal(t, "Moved 2 letters so far.\n", out.String())
+	})
+}
