@@ -188,6 +188,7 @@ func TestATransientErrorHoldsForTheBatchAndRetriesRunAlone(t *testing.T) {
 			}
 			return nil
 		})
+		s.Backoff = func(int) time.Duration { return time.Second } // so that all come back together
 		s.consume(t.Context(), t, 5)
 		require.Equal(t, []int{1, 4, 1, 1, 1, 1}, s.sizes())
 		require.Len(t, s.settledAs(Ack), 5)
