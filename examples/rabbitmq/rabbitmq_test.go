@@ -10,23 +10,34 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/internal/servers"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 )
 
-func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
+// newQueue returns the name of a queue that is deleted after the test, and a channel.
+func newQueue(t *testing.T) (string, *amqp.Channel) {
 	queue := "idem-rabbitmq-" + rand.Text()
 	conn, err := dial()
 	if err != nil {
 		uri, _ := amqp.ParseURI(amqpURL)
 		servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", fmt.Sprint(uri.Host, ":", uri.Port), err)
 	}
-	defer conn.Close()
+	t.Cleanup(func() { _ = conn.Close() })
 	ch, err := conn.Channel()
 	require.NoError(t, err)
-	defer func() { _, _ = ch.QueueDelete(queue, false, false, false) }()
-	defer func() { _, _ = ch.QueueDelete(queue+".dead", false, false, false) }()
+	require.NoError(t, idemamqp.DeclareQueue(conn, queue))
+	t.Cleanup(func() {
+		_, _ = ch.QueueDelete(queue, false, false, false)
+		_, _ = ch.QueueDelete(queue+".dead", false, false, false)
+	})
+	return queue, ch
+}
+
+func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
+	t.Parallel()
+	queue, ch := newQueue(t)
 	require.NoError(t, publish(t.Context(), queue, 100))
 	require.NoError(t, ch.PublishWithContext(t.Context(), "", queue, false, false, amqp.Publishing{Body: []byte("order without an id")}))
 

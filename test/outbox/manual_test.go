@@ -17,6 +17,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
+	"github.com/idem-go/idem/internal/testproxy"
 )
 
 const workers = 8
@@ -81,13 +82,18 @@ func openPool(ctx context.Context, url string, size int32) (*pgxpool.Pool, error
 }
 
 // A slow order signals slowBegun, and keeps its connection until it receives from slowMayEnd.
+// An endless order keeps it until its context ends.
 var slowBegun, slowMayEnd = make(chan struct{}, workers), make(chan struct{})
 
 func writeBill(ctx context.Context, tx pgstore.DBTX, order []byte) error {
-	if string(order) == "slow" {
+	switch string(order) {
+	case "slow":
 		slowBegun <- struct{}{}
 		<-slowMayEnd
 		return nil
+	case "endless":
+		<-ctx.Done()
+		return ctx.Err()
 	}
 	_, err := tx.Exec(ctx, "INSERT INTO bills VALUES ($1::text::int)", string(order))
 	return err
@@ -102,6 +108,52 @@ func newBillingDatabase(t *testing.T) (string, *pgxpool.Pool) {
 	_, err = pool.Exec(t.Context(), "CREATE TABLE bills (cents int)")
 	require.NoError(t, err)
 	return databaseURL, pool
+}
+
+// It waits for five timeouts of ten seconds. The provider of this service is its database.
+func TestTheManualsWiringOnABadDay(t *testing.T) {
+	t.Parallel()
+	const (
+		backlog   = 300
+		customers = 30
+		outage    = 5 * time.Second // five attempts take 1.5 seconds
+	)
+	databaseURL, pool := newBillingDatabase(t)
+	network, proxiedURL := testproxy.ForURL(t, databaseURL)
+	orders, billed := newQueue(t), newQueue(t)
+	var want []int
+	sendTwice := func(from, to int) {
+		for order := from; order < to; order++ {
+			orders.sendFor(strconv.Itoa(order%customers), order, strconv.Itoa(order))
+			orders.sendFor(strconv.Itoa(order%customers), order, strconv.Itoa(order))
+			want = append(want, order)
+		}
+	}
+	orders.sendFor("0", -1, "endless") // which holds up the orders of its customer
+	sendTwice(0, backlog/2)
+
+	background(t, func(ctx context.Context) error { return serve(ctx, proxiedURL, amqpURL, orders.name, billed.name) })
+	await(t, "the service is at work", func() bool { return billed.ready() > 0 })
+	network.Refuse()
+	sendTwice(backlog/2, backlog-customers)
+	time.Sleep(outage)
+	network.Restore()
+	orders.sendFor("1", -2, "not a number")
+	sendTwice(backlog-customers, backlog)
+
+	announced := map[string]bool{} // the outage may have made the relay repeat an event
+	await(t, "each good order is announced, and the others are dead letters", func() bool {
+		for _, event := range billed.take(billed.name) {
+			announced[event] = true
+		}
+		dead := orders.deadLetters()
+		return dead > 2 || dead == 2 && len(announced) >= backlog
+	})
+	require.ElementsMatch(t, []string{"endless", "not a number"}, orders.take(orders.name+".dead"))
+	require.Len(t, announced, backlog)
+	var bills []int
+	require.NoError(t, pool.QueryRow(t.Context(), "SELECT array_agg(cents ORDER BY cents) FROM bills").Scan(&bills))
+	require.Equal(t, want, bills)
 }
 
 func TestTheManualsWiring(t *testing.T) {

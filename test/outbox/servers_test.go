@@ -83,6 +83,18 @@ func (q *queue) sendFor(customer string, order int, body string) {
 func (q *queue) ready() int       { return q.length(q.name) }
 func (q *queue) deadLetters() int { return q.length(q.name + ".dead") }
 
+// take empties the queue or its dead-letter queue, and returns the bodies.
+func (q *queue) take(name string) (bodies []string) {
+	for {
+		msg, ok, err := q.channel.Get(name, true)
+		require.NoError(q.t, err)
+		if !ok {
+			return bodies
+		}
+		bodies = append(bodies, string(msg.Body))
+	}
+}
+
 func (q *queue) length(name string) int {
 	state, err := q.channel.QueueDeclarePassive(name, true, false, false, false, nil)
 	require.NoError(q.t, err)
