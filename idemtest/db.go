@@ -20,8 +20,9 @@ import (
 type DB struct {
 	claims idemstore.Memory
 
-	mu     sync.Mutex // protects tables
+	mu     sync.Mutex // protects what follows
 	tables map[string]*outboxTable
+	ended  chan struct{} // see nextEnd; nil if no batch has asked
 }
 
 var _ idemstore.Runner = (*DB)(nil)

@@ -164,6 +164,7 @@ func (tx *transaction) commit(ctx context.Context) error {
 			return err
 		}
 	}
+	tx.db.announceEnd()
 	idemstore.Committed(ctx)
 	for _, hook := range made.hooks {
 		hook(ctx)
@@ -178,4 +179,5 @@ func (tx *transaction) release(undone changes) {
 	for _, rec := range undone.claims {
 		_ = tx.db.claims.Release(context.Background(), rec.Claim) // it fails only when its context ends
 	}
+	tx.db.announceEnd()
 }
