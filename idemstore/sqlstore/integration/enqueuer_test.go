@@ -40,7 +40,9 @@ func TestEnqueuer(t *testing.T) {
 		assert.ErrorIs(t, events.Enqueue(t.Context(), event), idemoutbox.ErrNoTransaction)
 		assert.ErrorIs(t, run(outbox.Enqueuer(openSQLite(t)), nil), idemoutbox.ErrNoTransaction, "on another database")
 		assert.ErrorIs(t, run(outbox.Enqueuer(nil), nil), idemoutbox.ErrNoTransaction)
-		awaitBacklog(t, outbox, 1, 0)
+		stats, err := outbox.Stats(t.Context())
+		require.NoError(t, err)
+		assert.EqualValues(t, 1, stats.Backlog)
 	})
 }
 
