@@ -166,7 +166,11 @@ func (q *quarantine[D]) callHandler(ctx context.Context, m *candidate[D], unmark
 		// After Drain the process exits even if the handler goes on, and that is no death.
 		defer afterCancel(ctx, unmark)()
 	}
-	return q.handle(ctx, m.delivery)
+	err := q.handle(ctx, m.delivery)
+	if errors.Is(context.Cause(ctx), errDeliveryLost) { // the handler hasn't had its whole Timeout
+		return idem.Transient(err)
+	}
+	return err
 }
 
 // reject settles the delivery itself, since the marks have to stay until that has succeeded.

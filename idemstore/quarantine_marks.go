@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/idem-go/idem"
@@ -74,10 +75,24 @@ func (s *markStore) place(ctx context.Context, id ID, maxRun time.Duration) (unm
 		since: since, interval: s.lease / renewalsPerLease, ttl: markLifetime, limit: maxRun,
 	}
 	r.start()
-	return sync.OnceFunc(func() {
+	return onceFunc(func() {
 		r.stop()
 		s.remove(ctx, mark)
 	}), false
+}
+
+// onceFunc is like [sync.OnceFunc], but later calls wait on a channel. A wait for a mutex that is
+// held during a call of the store would stop the clock of testing/synctest.
+func onceFunc(f func()) func() {
+	var begun atomic.Bool
+	done := make(chan struct{})
+	return func() {
+		if !begun.Swap(true) {
+			f()
+			close(done)
+		}
+		<-done
+	}
 }
 
 func (s *markStore) renew(ctx context.Context, mark Claim) (held bool, err error) {

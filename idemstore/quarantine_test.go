@@ -33,20 +33,18 @@ type invoice struct {
 	key       string
 	rejectErr error
 	waitCtx   context.Context
-	runCtx    context.Context
 }
 
 type invoiceHandler = func(context.Context, *invoice) error
 
 func newInvoice(id string) *invoice {
-	return &invoice{Delivery: Delivery{ID: id}, waitCtx: context.Background(), runCtx: context.Background()}
+	return &invoice{Delivery: Delivery{ID: id}, waitCtx: context.Background()}
 }
 
 func (d *invoice) Redelivered() bool            { return !d.first }
 func (d *invoice) RedeliveryKey() string        { return d.key }
 func (d *invoice) Lost() bool                   { return d.waitCtx.Err() != nil }
 func (d *invoice) WaitContext() context.Context { return d.waitCtx }
-func (d *invoice) RunContext() context.Context  { return d.runCtx }
 
 func (d *invoice) Reject(ctx context.Context, cause error) error {
 	if d.rejectErr != nil {
@@ -324,22 +322,24 @@ func TestQuarantineBeginsNoRunThatIsLostWhileItIsMarked(t *testing.T) {
 
 func TestQuarantineGivesAHandlerItsWholeTimeoutAndNoMore(t *testing.T) {
 	for name, test := range map[string]struct {
-		stop, revoke, want time.Duration
+		stop, loss, want time.Duration
 	}{
-		"timeout":    {time.Hour, time.Hour, 150 * time.Second},
-		"stop":       {70 * time.Second, time.Hour, 70 * time.Second},
-		"revocation": {time.Hour, 120 * time.Second, 120 * time.Second},
+		"timeout": {time.Hour, time.Hour, 150 * time.Second},
+		"stop":    {70 * time.Second, time.Hour, 70 * time.Second},
+		"loss":    {time.Hour, 120*time.Second - time.Millisecond, 120 * time.Second},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := oneAttempt(startSuspect(t, idemstore.NewMemory(), rendersIn(time.Hour)), 90*time.Second)
 			ctx, stop := context.WithCancel(t.Context())
-			runCtx, revoke := context.WithCancel(t.Context())
+			waitCtx, lose := context.WithCancel(t.Context())
 			time.AfterFunc(test.stop, stop)
-			time.AfterFunc(test.revoke, revoke)
+			time.AfterFunc(test.loss, lose)
 			d, start := newInvoice("a"), time.Now()
-			d.runCtx = runCtx
+			d.waitCtx = waitCtx
 			r.Observe = func(context.Context, idem.Event) { stop() }
-			assert.Error(t, r.Receive(ctx, d), name)
+			err := r.Receive(ctx, d)
+			assert.Error(t, err, name)
+			assert.Equal(t, name == "loss", idem.IsTransient(err), name)
 			assert.Equal(t, test.want, time.Since(start), name)
 			assert.Equal(t, name == "timeout", d.Settled() == idem.Reject, name)
 		})
