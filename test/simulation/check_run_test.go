@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"context"
+	"time"
 
 	"github.com/idem-go/idem"
 )
@@ -66,16 +67,31 @@ func (r *run) counts() bool {
 	return (r.result.isFailure() || r.result == asksReject) && r.end <= min(r.delivery.stoppedAt, r.delivery.revokedAt)
 }
 
+// timeoutBounds returns when a context with a Timeout may end, and when it must, if it is otherwise
+// cancelled at the given moment. Quarantine adds the time that it has taken; in that overtime it
+// heeds only the loss of the delivery.
+func (r *run) timeoutBounds(cancelled moment) (earliest, due moment) {
+	const minOvertime, lossPollInterval = time.Millisecond, 100 * time.Millisecond
+	d := r.delivery
+	deadline := r.start + d.Timeout
+	if r.overtime < minOvertime || cancelled < deadline {
+		return min(cancelled, deadline), min(cancelled, deadline)
+	}
+	lost := max(d.lostAt, deadline)
+	return min(deadline+r.overtime, lost, cancelled), min(deadline+r.overtime, lost+lossPollInterval)
+}
+
 func (r *run) checkContext(ctx context.Context) {
 	d := r.delivery
 	due := min(d.revokedAt, d.stoppedAt+d.drain())
+	earliest := due
 	if d.Timeout > 0 {
-		due = min(due, r.start+d.Timeout)
+		earliest, due = r.timeoutBounds(due)
 	}
 	switch err := ctx.Err(); {
 	case err == nil && d.past(due):
 		d.fail(contextEnds, "the context of %v should have ended at %.3fs", d, due.Seconds())
-	case err != nil && !d.reached(due):
+	case err != nil && !d.reached(earliest):
 		d.fail(contextEnds, "the context of %v has ended without a reason: %v", d, err)
 	}
 }

@@ -18,6 +18,7 @@ const (
 	limitsHold      promise = "the configured limits hold"
 	contextEnds     promise = "a handler's context ends when it should, and only then"
 	deadlineKept    promise = "ack deadlines are extended"
+	suspectAlone    promise = "a suspect of Quarantine runs alone"
 	oneRelay        promise = "only the relay with the lease begins a batch"
 )
 
@@ -26,6 +27,7 @@ const (
 	progress    promise = "after the faults, everything finishes"
 	noIdling    promise = "nothing waits without a reason"
 	redriveRuns promise = "a redriven message runs"
+	crashesEnd  promise = "Quarantine ends a crash loop"
 	stopsInTime promise = "a stop takes a bounded time"
 	nothingLeft promise = "no claim, lease or goroutine is left"
 )

@@ -2,10 +2,12 @@ package simulation
 
 import (
 	"context"
+	"errors"
 	"strconv"
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
 )
 
 // adaptedDelivery is a delivery as the Receiver sees it, with the optional methods of its broker.
@@ -77,7 +79,10 @@ func (d plainDelivery) Requeue(ctx context.Context, _ error) error {
 	return d.settleForReceiver(ctx, idem.Requeue, d.checkRequeue)
 }
 
-func (d plainDelivery) Reject(ctx context.Context, _ error) error {
+func (d plainDelivery) Reject(ctx context.Context, cause error) error {
+	if errors.Is(cause, idemstore.ErrQuarantined) {
+		return d.settleForQuarantine(ctx)
+	}
 	return d.settleForReceiver(ctx, idem.Reject, d.checkReject)
 }
 

@@ -13,7 +13,7 @@ type faultKind func(*replica, fault)
 
 func (c *cluster) faultKinds() []faultKind {
 	kinds := []faultKind{c.crash, c.deploy, c.cutBroker, c.cutBroker, c.failDependency, c.failDeadLetters, c.redriveEarly}
-	if c.Guard.shared() {
+	if c.Guard.shared() || c.Quarantine {
 		kinds = append(kinds, c.cutStore, c.cutStore, c.cutStore, c.failStore)
 	}
 	if c.Broker == partitionBroker {

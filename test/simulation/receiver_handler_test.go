@@ -16,6 +16,7 @@ type run struct {
 	failsOpen  bool   // its guard was entitled to let it begin without a claim
 	start, end moment
 	result     result // empty until the end
+	quarantinedRun
 }
 
 type result string
@@ -33,6 +34,7 @@ const (
 	acksItself       result = "returns after its own Ack"
 	requeuesItself   result = "returns after its own Requeue"
 	rejectsItself    result = "returns after its own Reject"
+	killsProcess     result = "kills its process"
 )
 
 func (r result) isSuccess() bool { return r == succeeds || r == findsDuplicate || r == acksItself }
@@ -98,6 +100,8 @@ func (p *process) perform(ctx context.Context, r *run, s step) result {
 func (d *delivery) takeEffect(res result) result {
 	d.job.done = d.job.done || res.isSuccess()
 	switch {
+	case res == killsProcess:
+		d.killProcess()
 	case res == postpones:
 		d.broker.publish(d.job)
 	case res == acksItself && !d.settleInHandler(idem.Ack):

@@ -17,6 +17,8 @@ type job struct {
 	script  []step // for its first runs during the storm
 	lasting result // of all other runs, until the handler is fixed
 
+	killsAfter time.Duration // into a run, if lasting is killsProcess
+	calmKills  int
 	messages   int
 	deliveries []*delivery
 	runs       []*run
@@ -101,6 +103,9 @@ func (c *cluster) nextStep(j *job) step {
 	case storm, !c.fixed && c.endsAsDeadLetter(j):
 		s.result = j.lasting
 	}
+	if s.result == killsProcess {
+		s.takes, s.ignoresContext = j.killsAfter, true
+	}
 	return s
 }
 
@@ -113,6 +118,8 @@ func (c *cluster) endsAsDeadLetter(j *job) bool {
 		return c.DeadLetterQueue
 	case asksRequeue:
 		return c.BrokerDeadLetters
+	case killsProcess:
+		return j.hasID()
 	default:
 		return false
 	}

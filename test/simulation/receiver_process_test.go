@@ -103,6 +103,9 @@ func (p *process) newReceiver() *idem.Receiver[adaptedDelivery] {
 		MaxAttempts: p.MaxAttempts, MaxUnsettled: p.MaxUnsettled,
 		Timeout: p.Timeout, HoldTimeout: p.HoldTimeout, Drain: p.Drain,
 	}
+	if p.Quarantine {
+		r.Handle = p.newQuarantine()
+	}
 	if p.Wrapped {
 		r.Guard = struct{ idem.IdempotencyGuard }{p.guard}
 	}
@@ -148,6 +151,7 @@ func (p *process) kill() {
 	p.endLife()
 	for _, r := range p.running {
 		r.end = min(r.end, p.now())
+		r.diedAlone = p.Quarantine && r.isAlone()
 	}
 	p.cluster.processes = without(p.cluster.processes, p)
 	if p.Broker != deadlineBroker {

@@ -26,6 +26,9 @@ type settings struct {
 
 	FullStore bool // while it refuses writes it still deletes, as Redis does
 
+	Quarantine       bool
+	QuarantineMaxRun time.Duration
+
 	Workers, MaxUnsettled, MaxAttempts, Groups int
 	Timeout, HoldTimeout, Drain                time.Duration
 	Backoff                                    time.Duration // constant; 0 is the default

@@ -24,6 +24,7 @@ type cluster struct {
 func playReceivers(w *world) {
 	d := w.diceFor("plot")
 	c := &cluster{world: w, settings: drawSettings(d), claims: claimTable{}}
+	c.drawQuarantine(w.diceFor("quarantine"))
 	c.broker = newBroker(c)
 	c.note("%+v", c.settings)
 	for i := range c.Replicas {
@@ -31,6 +32,7 @@ func playReceivers(w *world) {
 	}
 	kinds := someOf(d, c.faultKinds()...)
 	c.planJobs(d, kinds)
+	c.planKillers(w.diceFor("killers"))
 	c.planFaults(d, kinds)
 	for !c.past(c.Storm) && c.broken == "" {
 		c.inspectAfter(d.within(c.Storm / 10))
