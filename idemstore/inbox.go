@@ -142,8 +142,7 @@ func (in *inbox) receive(ctx context.Context, d idem.Delivery, handle func(conte
 		last handlerResult
 	)
 	duplicate, err := in.runner.Run(ctx, claim, in.options.window, func(workCtx context.Context) ([]byte, error) {
-		var err error
-		run, err = callHandler(ctx, workCtx, handle)
+		err := run.call(ctx, workCtx, handle)
 		if last = run.resultFor(d, err); last.outcome == idem.Ack {
 			return nil, nil
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 
 	"github.com/idem-go/idem"
@@ -17,6 +18,7 @@ import (
 //
 // handle gets only the new messages, and never none. The transaction is committed if all of them
 // succeed. If some fail by [idem.BatchErrors], all are rolled back, and the others run again at once.
+// If several have the same error, wrapped or not, the batch is split instead.
 // A batch waits for a transaction that is handling a duplicate of one of its messages.
 //
 // Claims, window, options and the retries that use no attempt are those of Inbox, so a service can
@@ -62,6 +64,27 @@ type freshMessage struct {
 
 func (m freshMessage) failed() bool { return m.result.outcome != idem.Ack && m.result.err != nil }
 
+// shareACause reports whether one error would cost several messages an attempt, or reject them. It
+// may be the fault of just one: a pgx.Batch returns a statement's error for all later ones too.
+func shareACause(messages []freshMessage) bool {
+	seen := make(map[error]bool)
+	for _, m := range messages {
+		blames := m.result.outcome == idem.Reject || m.result.outcome == idem.Unsettled && !idem.IsTransient(m.result.err)
+		cause := m.result.err
+		for errors.Unwrap(cause) != nil {
+			cause = errors.Unwrap(cause)
+		}
+		if !m.failed() || !blames || !reflect.ValueOf(cause).Comparable() {
+			continue
+		}
+		if seen[cause] {
+			return true
+		}
+		seen[cause] = true
+	}
+	return false
+}
+
 // run returns the result of the batch for [idem.Batch].
 func (t *batchTx[D]) run(ctx context.Context, runner BatchRunner) error {
 	if failures := t.identifyAll(ctx); failures != nil {
@@ -79,7 +102,7 @@ func (t *batchTx[D]) run(ctx context.Context, runner BatchRunner) error {
 	for _, m := range t.fresh {
 		t.warnOfDamage(ctx, t.deliveries[m.position], t.ids[m.position], m.result.outcome, err)
 	}
-	if slices.ContainsFunc(t.fresh, freshMessage.failed) {
+	if slices.ContainsFunc(t.fresh, freshMessage.failed) && !shareACause(t.fresh) {
 		return t.failedByMessage(err)
 	}
 	return t.failedAsAWhole(err)
@@ -113,8 +136,7 @@ func (t *batchTx[D]) work(ctx, workCtx context.Context, first []bool) error {
 	if len(deliveries) == 0 {
 		return errNothingNew
 	}
-	var err error
-	t.handler, err = callHandler(ctx, withoutID(workCtx), func(ctx context.Context) error {
+	err := t.handler.call(ctx, withoutID(workCtx), func(ctx context.Context) error {
 		return batch.Call[idem.BatchErrors](deliveries, func(passed []D) error { return t.handle(ctx, passed) })
 	})
 	return t.recordResults(err)

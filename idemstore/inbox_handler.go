@@ -21,9 +21,10 @@ type handlerRun struct {
 	unsafeToCommit error
 }
 
-// callHandler lets the handler's context end with the Receiver's. That of sqlstore's work doesn't,
-// which would disable Receiver.Timeout.
-func callHandler(receiverCtx, workCtx context.Context, handle func(context.Context) error) (handlerRun, error) {
+// call lets the handler's context end with the Receiver's. That of sqlstore's work doesn't, which
+// would disable Receiver.Timeout. It records the run even if the handler panics, since a Runner may
+// turn the panic into an error.
+func (run *handlerRun) call(receiverCtx, workCtx context.Context, handle func(context.Context) error) error {
 	ctx := workCtx
 	// Under ClaimFirst nothing can be rolled back, and KeepFailed detaches on purpose.
 	if underClaimFirst := workCtx.Value(markKey{}) != receiverCtx.Value(markKey{}); !underClaimFirst {
@@ -32,12 +33,13 @@ func callHandler(receiverCtx, workCtx context.Context, handle func(context.Conte
 		defer cancel()
 	}
 	began := time.Now()
-	err := handle(ctx)
-	run := handlerRun{called: true, expired: receiverCtx.Err() != nil, took: time.Since(began)}
-	if ctx.Err() != nil && workCtx.Err() == nil {
-		run.unsafeToCommit = fmt.Errorf("idemstore: the handler outlasted its context: %w", context.Cause(ctx))
-	}
-	return run, err
+	defer func() {
+		*run = handlerRun{called: true, expired: receiverCtx.Err() != nil, took: time.Since(began)}
+		if ctx.Err() != nil && workCtx.Err() == nil {
+			run.unsafeToCommit = fmt.Errorf("idemstore: the handler outlasted its context: %w", context.Cause(ctx))
+		}
+	}()
+	return handle(ctx)
 }
 
 // handlerResult is how a call of the handler ended for one message.
@@ -51,7 +53,7 @@ func (r handlerResult) asksForRollback() bool {
 }
 
 // resultFor returns the result of a message for which the handler has returned err.
-func (run handlerRun) resultFor(d idem.Delivery, err error) handlerResult {
+func (run *handlerRun) resultFor(d idem.Delivery, err error) handlerResult {
 	result := resultOf(d, err)
 	if result.outcome == idem.Ack && run.unsafeToCommit != nil {
 		return handlerResult{err: run.unsafeToCommit}

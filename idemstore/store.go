@@ -111,7 +111,8 @@ type BatchRunner interface {
 	//
 	// first tells work for each message whether it is new. An id that occurs twice is new only the
 	// first time, and a message without an id is always new. Unlike Run, RunBatch waits for other
-	// transactions that hold one of the claims. Its errors are those of Run.
+	// transactions that hold one of the claims. Its errors are those of Run: it returns ErrRunning if one
+	// of the claims is stored, but not done.
 	RunBatch(ctx context.Context, consumer string, messages []idem.Identity, keep time.Duration, work func(ctx context.Context, first []bool) error) error
 }
 

@@ -26,7 +26,7 @@ func (r *inTx) RunBatch(ctx context.Context, consumer string, messages []idem.Id
 	}
 	claim := sqlcommon.NewBatchClaim()
 	claim.Token = idemstore.NewToken()
-	batch := &batchClaims{Batch: sqlcommon.NewBatch(consumer, messages), keep: keep}
+	batch := &batchClaims{Batch: sqlcommon.NewBatch(consumer, messages), consumer: consumer, messages: messages, keep: keep}
 	_, err := r.run(ctx, claim, sqlcommon.BatchClaimKeep, batch, func(ctx context.Context) ([]byte, error) {
 		return nil, work(ctx, batch.First)
 	})
@@ -39,7 +39,9 @@ func (r *inTx) RunBatch(ctx context.Context, consumer string, messages []idem.Id
 // batchClaims are the claims of a batch's messages. They share the round trip of BEGIN.
 type batchClaims struct {
 	*sqlcommon.Batch
-	keep time.Duration
+	consumer string
+	messages []idem.Identity
+	keep     time.Duration
 }
 
 func (c *batchClaims) queue(b *pgx.Batch, firstBatch string) {
@@ -52,4 +54,12 @@ func (c *batchClaims) queue(b *pgx.Batch, firstBatch string) {
 			return c.MarkNew(sqlcommon.SplitIDs(written))
 		})
 	}
+}
+
+// checkDuplicates takes a round trip only if the batch has any.
+func (c *batchClaims) checkDuplicates(ctx context.Context, t *transaction) error {
+	return sqlcommon.CheckDuplicates(c.consumer, c.messages, c.First, func(ids []idemstore.ID) (unfinished int, err error) {
+		err = t.conn.QueryRow(ctx, t.store.sql.countUnfinished, sqlcommon.JoinIDs(ids)).Scan(&unfinished)
+		return unfinished, t.store.wrapError("begin", err)
+	})
 }

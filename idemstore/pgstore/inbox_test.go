@@ -55,6 +55,35 @@ func TestInboxAndOnce(t *testing.T) {
 	})
 }
 
+// pgx returns the error of one statement of a pgx.Batch for others too, even for earlier ones.
+func TestBatchErrorsOfAPgxBatchRejectOnlyThePoison(t *testing.T) {
+	t.Parallel()
+	for name, poison := range map[string]int64{"refused by the server": 0, "can't be encoded": 1 << 40} {
+		t.Run(name, func(t *testing.T) {
+			a := newApp(t)
+			events := inboxtest.Database{Runner: a.Runner}.ReceiveBatch(t, func(ctx context.Context, batch []*inboxtest.Delivery) error {
+				var statements pgx.Batch
+				for _, d := range batch {
+					divisor := int64(1)
+					if d.Name == "poison" {
+						divisor = poison
+					}
+					statements.Queue(a.sql("INSERT INTO %s.payments (note) VALUES (1 / $1::int4)"), divisor)
+				}
+				sent := DB(ctx, a.pool).SendBatch(ctx, &statements)
+				defer sent.Close()
+				results := make(idem.BatchErrors, len(batch))
+				for i := range results {
+					_, results[i] = sent.Exec()
+				}
+				return results
+			}, "a", "poison", "b", "c")
+			require.Equal(t, "handled, rejected, handled, handled", events)
+			require.Equal(t, 3, a.payments())
+		})
+	}
+}
+
 func TestHotRowRejectsNoMessage(t *testing.T) {
 	a := newApp(t)
 	a.exec("INSERT INTO payments (note) VALUES ('')")

@@ -15,7 +15,7 @@ import (
 // next one takes its row.
 type statements struct {
 	claim, renew, complete, release, forget, lookup, sweep string // of a Store
-	begin, finish                                          string // of InTx
+	begin, finish, countUnfinished                         string // of InTx
 	first, firstBatch                                      string // of First
 }
 
@@ -45,8 +45,9 @@ func statementsFor(table string) statements {
 		// where they are SERIALIZABLE. It fails if the claim isn't there.
 		finish: with(`WITH claim AS (UPDATE CLAIMS SET result = $1 WHERE ctid = $2 AND token = $3 RETURNING 1)
 			SELECT 1 / count(*) FROM claim`),
-		first:      with(values + replace),
-		firstBatch: with(sqlcommon.PostgresFirstBatch),
+		countUnfinished: with(sqlcommon.PostgresCountUnfinished),
+		first:           with(values + replace),
+		firstBatch:      with(sqlcommon.PostgresFirstBatch),
 	}
 }
 

@@ -98,7 +98,10 @@ func (t *transaction) begin(ctx context.Context, keep time.Duration, batch *batc
 		results := t.conn.SendBatch(ctx, &b)
 		t.managed = &managedTx{owner: t, Tx: results.Tx()}
 		err := t.store.wrapError("begin", results.Close())
-		return cmp.Or(refused, err)
+		if err = cmp.Or(refused, err); err != nil || batch == nil {
+			return err
+		}
+		return batch.checkDuplicates(ctx, t)
 	})
 	if err != nil {
 		return err

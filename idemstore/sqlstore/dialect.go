@@ -35,6 +35,9 @@ type Dialect struct {
 	columns    string // describes each sqlcommon.Column of the table
 	firstBatch string // is run by recordBatch
 
+	countUnfinished string                   // counts the unfinished claims among @ids
+	encodeIDs       func([]idemstore.ID) any // returns the value of @ids
+
 	won            func(sql.Result) (bool, error) // reports whether a row was written
 	isMissingTable func(error) bool
 	probeTx        func(context.Context, Tx) error // errNoTx if the server says that no transaction is open

@@ -58,6 +58,10 @@ CREATE TABLE IF NOT EXISTS idem_claims (
 		firstBatch: `INSERT INTO CLAIMS (id, token, fingerprint, done, result, expires_at)
 			SELECT UNHEX(id_hex), UNHEX(@token_hex), '', true, NULL, UNTIL FROM ` + mysqlBatch + onDuplicateKey,
 
+		// It locks for the reasons that recordBatchOnMySQL gives.
+		countUnfinished: `SELECT COUNT((SELECT 1 FROM CLAIMS WHERE id = UNHEX(id_hex) AND NOT done FOR UPDATE)) FROM ` + mysqlBatch,
+		encodeIDs:       func(ids []idemstore.ID) any { return hexArray(ids) },
+
 		won:            mysqlWon,
 		isMissingTable: func(err error) bool { return sqlcommon.MySQLNumber(err) == mysqlNoSuchTable },
 		probeTx:        probeMySQLTx,

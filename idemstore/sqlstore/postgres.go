@@ -36,6 +36,9 @@ func postgresDialect() Dialect {
 		columns:    strings.ReplaceAll(sqlcommon.PostgresColumns, "$1", "@table"),
 		firstBatch: sqlcommon.PostgresFirstBatch,
 
+		countUnfinished: strings.ReplaceAll(sqlcommon.PostgresCountUnfinished, "$1", "@ids"),
+		encodeIDs:       func(ids []idemstore.ID) any { return sqlcommon.JoinIDs(ids) },
+
 		won:            rowsAffected,
 		isMissingTable: func(err error) bool { return sqlcommon.SQLState(err) == pgUndefinedTable },
 		probeTx:        probePostgresTx,

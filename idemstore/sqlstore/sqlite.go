@@ -45,6 +45,9 @@ CREATE INDEX IF NOT EXISTS idem_claims_expires_at ON idem_claims (expires_at);
 		firstBatch: `INSERT INTO CLAIMS (id, token, fingerprint, done, result, expires_at)
 			SELECT unhex(value), x'', x'', true, NULL, UNTIL FROM json_each(@ids) WHERE true` + onConflict + ` RETURNING id`,
 
+		countUnfinished: `SELECT count((SELECT 1 FROM CLAIMS WHERE idem_claims.id = unhex(batch.value) AND NOT done)) FROM json_each(@ids) batch`,
+		encodeIDs:       func(ids []idemstore.ID) any { return hexArray(ids) },
+
 		won:            rowsAffected,
 		isMissingTable: func(err error) bool { return strings.Contains(err.Error(), "no such table") },
 		probeTx:        probeSQLiteTx,

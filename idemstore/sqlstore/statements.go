@@ -13,7 +13,7 @@ import (
 // statements are those of a Store. An expired claim counts as absent: the next one takes its row.
 type statements struct {
 	claim, renew, complete, release, forget, lookup, sweep, columns statement
-	begin, finish                                                   statement // of InTx
+	begin, finish, countUnfinished                                  statement // of InTx
 	first, firstBatch                                               statement
 }
 
@@ -41,6 +41,8 @@ func (s *Store) compileAll() statements {
 		finish:     s.compile(d.finish),
 		first:      s.compile(d.insert + replace(expired)),
 		firstBatch: s.compile(strings.ReplaceAll(d.firstBatch, "CONDITION", expired)),
+
+		countUnfinished: s.compile(d.countUnfinished),
 	}
 }
 

@@ -23,6 +23,7 @@ func (db Database) testBatches(t *testing.T) {
 	t.Run("results", db.testBatchResults)
 	t.Run("duplicates", db.testBatchDuplicates)
 	t.Run("shares claims with Inbox", db.testBatchSwitch)
+	t.Run("an unfinished claim", db.testBatchUnfinished)
 	t.Run("a failed statement", db.testBatchStatement)
 	t.Run("timeout", db.testBatchTimeout)
 	if db.Proxy != nil {
@@ -30,9 +31,9 @@ func (db Database) testBatches(t *testing.T) {
 	}
 }
 
-// receiveBatch gives messages, whose ids are names prefixed by the test's, to a BatchInbox as one
+// ReceiveBatch gives messages, whose ids are names prefixed by the test's, to a BatchInbox as one
 // batch. Each is allowed one attempt. It returns their last events, in the order of the names.
-func (db Database) receiveBatch(t *testing.T, handle BatchHandler, names ...string) string {
+func (db Database) ReceiveBatch(t *testing.T, handle BatchHandler, names ...string) string {
 	// A batch starts at once if none runs, and else when one that runs is over. So all messages are
 	// gathered behind one whose id is awaited.
 	gathered, blocked := make(chan struct{}), make(chan struct{})
@@ -170,6 +171,21 @@ func (db Database) testBatchResults(t *testing.T) {
 		slices.Reverse(batch)
 		return byMessage(poisonReturns(errDeclined))(ctx, batch)
 	}
+	// A pgx.Batch returns the error of a statement for all later ones too.
+	pipelined := func(outcome idem.Outcome) BatchHandler {
+		return func(ctx context.Context, batch []*Delivery) error {
+			var failed error
+			return byMessage(func(_ context.Context, d *Delivery) error {
+				if isPoison(d) {
+					failed = errors.New("the statement has failed")
+				}
+				if failed == nil {
+					return nil
+				}
+				return idem.WithOutcome(fmt.Errorf("%s: %w", d.Name, failed), outcome)
+			})(ctx, batch)
+		}
+	}
 	for name, c := range map[string]struct {
 		end     BatchHandler
 		event   string
@@ -186,13 +202,15 @@ func (db Database) testBatchResults(t *testing.T) {
 		"BatchErrors":          {byMessage(poisonReturns(errDeclined)), "rejected", false, 2},
 		"BatchErrors Ack":      {byMessage(poisonReturns(idem.WithOutcome(nil, idem.Ack))), handled, true, 1},
 		"BatchErrors Postpone": {byMessage(poisonReturns(idem.WithOutcome(nil, idem.Postpone))), "returned postponed", false, 2},
+		"a shared error":       {pipelined(idem.Unsettled), "rejected", false, 4},
+		"a shared Reject":      {pipelined(idem.Reject), "rejected", false, 4},
 		"a sorted batch":       {sorting, "rejected", false, 5},
 		"too few BatchErrors":  {tooFew, "rejected", false, 5},
 	} {
 		t.Run(name, func(t *testing.T) {
 			before := db.Rows()
 			var calls, committed atomic.Int32
-			events := db.receiveBatch(t, db.inserting(func(ctx context.Context, batch []*Delivery) error {
+			events := db.ReceiveBatch(t, db.inserting(func(ctx context.Context, batch []*Delivery) error {
 				calls.Add(1)
 				db.AfterCommit(ctx, func(context.Context) { committed.Add(int32(len(batch))) })
 				return c.end(ctx, batch)
@@ -201,7 +219,7 @@ func (db Database) testBatchResults(t *testing.T) {
 			equal(t, "calls", calls.Load(), c.calls)
 			equal(t, "committed", db.Rows()-before == 4, c.commits)
 			equal(t, "messages in AfterCommit", int(committed.Load()), db.Rows()-before)
-			equal(t, "redelivery skipped", db.receiveBatch(t, db.inserting(succeeds), "poison") == skipped, c.commits)
+			equal(t, "redelivery skipped", db.ReceiveBatch(t, db.inserting(succeeds), "poison") == skipped, c.commits)
 			equal(t, "rows", db.Rows(), before+4)
 		})
 	}
@@ -210,9 +228,9 @@ func (db Database) testBatchResults(t *testing.T) {
 func (db Database) testBatchDuplicates(t *testing.T) {
 	before := db.Rows()
 	equal(t, "twice in a batch, without an id, and unreadable",
-		db.receiveBatch(t, db.inserting(succeeds), "a", "a", "", "", "unreadable"), "handled, "+skipped+", handled, handled, rejected")
-	equal(t, "old and new", db.receiveBatch(t, db.inserting(succeeds), "a", "b"), skipped+", handled")
-	equal(t, "nothing new", db.receiveBatch(t, db.inserting(succeeds), "b", "a"), skipped+", "+skipped)
+		db.ReceiveBatch(t, db.inserting(succeeds), "a", "a", "", "", "unreadable"), "handled, "+skipped+", handled, handled, rejected")
+	equal(t, "old and new", db.ReceiveBatch(t, db.inserting(succeeds), "a", "b"), skipped+", handled")
+	equal(t, "nothing new", db.ReceiveBatch(t, db.inserting(succeeds), "b", "a"), skipped+", "+skipped)
 	equal(t, "rows", db.Rows(), before+4)
 
 	var calls atomic.Int32
@@ -222,13 +240,13 @@ func (db Database) testBatchDuplicates(t *testing.T) {
 		}
 		return nil
 	})
-	equal(t, "twice, and the first fails", db.receiveBatch(t, failsOnce, "c", "c"), "rejected, handled")
+	equal(t, "twice, and the first fails", db.ReceiveBatch(t, failsOnce, "c", "c"), "rejected, handled")
 	equal(t, "rows", db.Rows(), before+5)
 }
 
 func (db Database) testBatchSwitch(t *testing.T) {
 	equal(t, "Inbox", Receive(db.inbox(returns(nil)), idIn(t, "old"), nil), handled)
-	equal(t, "BatchInbox after Inbox", db.receiveBatch(t, db.inserting(succeeds), "old", "new"), skipped+", handled")
+	equal(t, "BatchInbox after Inbox", db.ReceiveBatch(t, db.inserting(succeeds), "old", "new"), skipped+", handled")
 	equal(t, "Inbox after BatchInbox", Receive(db.inbox(returns(nil)), idIn(t, "new"), nil), skipped)
 
 	rec, _, err := db.Store.Lookup(t.Context(), idemstore.MessageID(consumer, idem.IDAt(idIn(t, "new"), queue)))
@@ -236,10 +254,28 @@ func (db Database) testBatchSwitch(t *testing.T) {
 	equal(t, "window", rec.Left.Round(time.Hour), Window)
 }
 
+// Inbox under ClaimFirst commits its claim before the work, and leaves it behind if its process dies.
+func (db Database) testBatchUnfinished(t *testing.T) {
+	equal(t, "Inbox", Receive(db.inbox(returns(nil)), idIn(t, "old"), nil), handled)
+	claim := idemstore.Claim{ID: idemstore.MessageID(consumer, idem.IDAt(idIn(t, "unfinished"), queue)), Token: idemstore.NewToken()}
+	_, err := db.Store.Claim(t.Context(), claim, time.Hour)
+	equal(t, "Claim", err, nil)
+
+	before := db.Rows()
+	release := func(ctx context.Context, batch []*Delivery) error { // once the others have been retried
+		if batch[0].Name == "new" {
+			db.AfterCommit(ctx, func(ctx context.Context) { equal(t, "Release", db.Store.Release(ctx, claim), nil) })
+		}
+		return nil
+	}
+	equal(t, "events", db.ReceiveBatch(t, db.inserting(release), "old", "unfinished", "new"), skipped+", handled, handled")
+	equal(t, "rows", db.Rows(), before+2)
+}
+
 // On PostgreSQL the statements after a failed one fail too, which is no fault of their messages.
 func (db Database) testBatchStatement(t *testing.T) {
 	before := db.Rows()
-	events := db.receiveBatch(t, byMessage(func(ctx context.Context, d *Delivery) error {
+	events := db.ReceiveBatch(t, byMessage(func(ctx context.Context, d *Delivery) error {
 		if isPoison(d) {
 			return db.Fail(ctx)
 		}
@@ -286,12 +322,12 @@ func (db Database) testBatchConnection(t *testing.T) {
 			before := db.Rows()
 			var cut atomic.Bool
 			once := func(d *Delivery) bool { return isPoison(d) && !cut.Swap(true) }
-			equal(t, "events", db.receiveBatch(t, handlerOf(insert(once)), "a", "poison", "b"), "handled, handled, handled")
+			equal(t, "events", db.ReceiveBatch(t, handlerOf(insert(once)), "a", "poison", "b"), "handled, handled, handled")
 			equal(t, "rows", db.Rows(), before+3)
 		})
 		t.Run(name+", each time", func(t *testing.T) {
 			before := db.Rows()
-			equal(t, "events", db.receiveBatch(t, handlerOf(insert(isPoison)), "poison"), "rejected")
+			equal(t, "events", db.ReceiveBatch(t, handlerOf(insert(isPoison)), "poison"), "rejected")
 			equal(t, "rows", db.Rows(), before)
 		})
 	}

@@ -81,6 +81,27 @@ func (b *Batch) MarkNew(written []idemstore.ID) error {
 	return nil
 }
 
+// CheckDuplicates returns ErrRunning if a message that isn't first has an unfinished claim, such as
+// one that ClaimFirst has left behind. Its work may never be done, so it must not be acked. count
+// returns how many of its IDs have such a claim, and isn't called for a batch of new messages.
+func CheckDuplicates(consumer string, messages []idem.Identity, first []bool, count func([]idemstore.ID) (int, error)) error {
+	var ids []idemstore.ID
+	for i, message := range messages {
+		if !first[i] {
+			ids = append(ids, idemstore.MessageID(consumer, message))
+		}
+	}
+	for chunk := range slices.Chunk(ids, batchSize) {
+		switch unfinished, err := count(chunk); {
+		case err != nil:
+			return err
+		case unfinished > 0:
+			return idemstore.ErrRunning
+		}
+	}
+	return nil
+}
+
 // BatchClaimKeep is how long the claim of [NewBatchClaim] lasts: longer than any transaction should.
 const BatchClaimKeep = time.Hour
 
@@ -119,3 +140,8 @@ const PostgresFirstBatch = `WITH written AS (
 	ON CONFLICT (id) DO UPDATE SET token = '', fingerprint = '', done = true, result = NULL, expires_at = excluded.expires_at
 	WHERE c.expires_at <= clock_timestamp() RETURNING id)
 	SELECT string_agg(id, '') FROM written`
+
+// PostgresCountUnfinished counts the unfinished claims among the joined IDs $1. The subquery keeps
+// the planner from scanning the table.
+const PostgresCountUnfinished = `SELECT count((SELECT 1 FROM CLAIMS WHERE id = substr($1::bytea, start, 32) AND NOT done))
+	FROM generate_series(1, length($1::bytea), 32) start`

@@ -3,6 +3,7 @@ package integration
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"net"
 	"strconv"
 	"testing"
@@ -74,6 +75,36 @@ func TestQuerySlowerThanTheReadTimeoutIsRejected(t *testing.T) {
 	})
 	require.Equal(t, "rejected", inboxtest.Receive(handle, "", nil))
 	require.Equal(t, 3, runs)
+}
+
+func TestAPanicUsesAnAttemptEvenIfBeginRecoversIt(t *testing.T) {
+	t.Parallel()
+	a := newApp(t, databases[2])
+	runner := a.InTx(func(ctx context.Context, work func(context.Context, Tx) error) (err error) {
+		defer func() {
+			if v := recover(); v != nil {
+				err = fmt.Errorf("recovered: %v", v)
+			}
+		}()
+		return plain(a.db)(ctx, work)
+	})
+	fixed := false
+	handle := func(context.Context, *inboxtest.Delivery) error {
+		if !fixed {
+			panic("bug")
+		}
+		return nil
+	}
+	handleAll := func(ctx context.Context, batch []*inboxtest.Delivery) error { return handle(ctx, batch[0]) }
+	for name, inbox := range map[string]inboxtest.Handler{
+		"Inbox":      idemstore.Inbox(runner, "billing", handle),
+		"BatchInbox": idemstore.BatchInbox(runner, "billing", handleAll, idem.BatchOptions{}),
+	} {
+		t.Run(name, func(t *testing.T) {
+			fixed = false
+			require.Equal(t, "rejected", inboxtest.Receive(inbox, name, func() { fixed = true }))
+		})
+	}
 }
 
 func TestReadOnlyConnectionOfBeginIsDiscarded(t *testing.T) {
