@@ -54,7 +54,7 @@ func (a *attempt) runInTx(ctx context.Context, t *transaction) error {
 	if err := a.checkTx(ctx, t); err != nil {
 		return err
 	}
-	if a.claims() && a.store.dialect.sessionLocks {
+	if a.claims() && a.store.dialect.sessionLocks && a.claimBatch == nil { // a batch's own claim has no duplicates
 		lock, err := a.lock(ctx, t)
 		if err != nil {
 			return err

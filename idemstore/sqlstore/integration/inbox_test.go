@@ -107,6 +107,23 @@ func TestAPanicUsesAnAttemptEvenIfBeginRecoversIt(t *testing.T) {
 	}
 }
 
+// A session lock would be marked as abandoned, by a row that stays for a year.
+func TestABatchThatGivesUpWaitingLeavesNoRow(t *testing.T) {
+	t.Parallel()
+	a, messages := newApp(t, databases[1]), []idem.Identity{idem.ID("held")}
+	require.NoError(t, plain(a.db)(t.Context(), func(ctx context.Context, tx Tx) error {
+		if _, err := a.FirstBatch(ctx, tx, "billing", messages); err != nil {
+			return err
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		defer cancel()
+		err := a.Runner.(idemstore.BatchRunner).RunBatch(ctx, "billing", messages, long, func(context.Context, []bool) error { return nil })
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		return nil
+	}))
+	require.Equal(t, 1, a.count("idem_claims"))
+}
+
 func TestReadOnlyConnectionOfBeginIsDiscarded(t *testing.T) {
 	a := newApp(t, databases[1])
 	a.db.SetMaxOpenConns(1)
