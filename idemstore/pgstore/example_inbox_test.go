@@ -29,7 +29,7 @@ func Example_inbox() {
 	}
 	receiver := &idem.Receiver[*Delivery]{
 		Handle:      idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", bill),
-		MaxAttempts: 5,
+		MaxAttempts: 5, // give the adapter a dead-letter queue
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
 	}
