@@ -81,13 +81,22 @@ func (r *run) timeoutBounds(cancelled moment) (earliest, due moment) {
 	return min(deadline+r.overtime, lost, cancelled), min(deadline+r.overtime, lost+lossPollInterval)
 }
 
-func (r *run) checkContext(ctx context.Context) {
+// contextBounds returns when the context of r may end, and when it must.
+func (r *run) contextBounds() (earliest, due moment) {
 	d := r.delivery
-	due := min(d.revokedAt, d.stoppedAt+d.drain())
-	earliest := due
+	cancelled := min(d.revokedAt, d.stoppedAt+d.drain())
 	if d.Timeout > 0 {
-		earliest, due = r.timeoutBounds(due)
+		return r.timeoutBounds(cancelled)
 	}
+	return cancelled, cancelled
+}
+
+func (r *run) checkContext(ctx context.Context) {
+	earliest, due := r.contextBounds()
+	r.delivery.checkContextBounds(ctx, earliest, due)
+}
+
+func (d *delivery) checkContextBounds(ctx context.Context, earliest, due moment) {
 	switch err := ctx.Err(); {
 	case err == nil && d.past(due):
 		d.fail(contextEnds, "the context of %v should have ended at %.3fs", d, due.Seconds())

@@ -17,6 +17,7 @@ type run struct {
 	start, end moment
 	result     result // empty until the end
 	quarantinedRun
+	batchedRun
 }
 
 type result string
@@ -83,17 +84,22 @@ func (p *process) perform(ctx context.Context, r *run, s step) result {
 	if s.fault != nil {
 		p.cluster.inject(s.faultAfter, p.replica, *s.fault)
 	}
-	work, interrupt := context.WithCancel(p.life)
-	defer interrupt()
-	if !s.ignoresContext {
-		defer context.AfterFunc(ctx, interrupt)()
-	}
-	err := p.sleep(work, s.takes)
+	err := p.work(ctx, s)
 	r.checkContext(ctx)
 	if err != nil || p.dead {
 		return fails
 	}
 	return r.delivery.takeEffect(s.result)
+}
+
+// work lets the step's time pass. It returns an error if it is interrupted.
+func (p *process) work(ctx context.Context, s step) error {
+	work, interrupt := context.WithCancel(p.life)
+	defer interrupt()
+	if !s.ignoresContext {
+		defer context.AfterFunc(ctx, interrupt)()
+	}
+	return p.sleep(work, s.takes)
 }
 
 // takeEffect does what a handler does before it returns res. It returns another result if that fails.

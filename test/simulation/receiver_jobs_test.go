@@ -45,6 +45,9 @@ func (c *cluster) planJobs(d dice, kinds []faultKind) {
 	results := someOf(d, succeeds, succeeds, fails, fails, panics, exitsGoroutine, failsTransiently, failsTransiently,
 		asksRequeue, asksReject, postpones, findsDuplicate, acksItself, requeuesItself, rejectsItself)
 	spread := oneOf(d, time.Second, c.Storm/2)
+	if c.Batch.Size > 0 {
+		spread = 20 * time.Millisecond // so that batches form
+	}
 	for i := range 2 + d.IntN(10) {
 		j := c.drawJob(d, "j"+strconv.Itoa(i+1))
 		for range d.IntN(5) {

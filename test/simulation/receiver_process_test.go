@@ -106,6 +106,9 @@ func (p *process) newReceiver() *idem.Receiver[adaptedDelivery] {
 	if p.Quarantine {
 		r.Handle = p.newQuarantine()
 	}
+	if p.Batch.Size > 0 {
+		r.Handle = p.newBatch()
+	}
 	if p.Wrapped {
 		r.Guard = struct{ idem.IdempotencyGuard }{p.guard}
 	}

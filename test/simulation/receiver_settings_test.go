@@ -3,6 +3,8 @@ package simulation
 import (
 	"cmp"
 	"time"
+
+	"github.com/idem-go/idem"
 )
 
 // settings are those of a cluster. The fields are exported so that fmt prints durations as such.
@@ -28,6 +30,9 @@ type settings struct {
 
 	Quarantine       bool
 	QuarantineMaxRun time.Duration
+
+	Batch       idem.BatchOptions // without a Size, there are no batches
+	BatchErrors bool              // the handler returns them, instead of the first failure
 
 	Workers, MaxUnsettled, MaxAttempts, Groups int
 	Timeout, HoldTimeout, Drain                time.Duration

@@ -25,6 +25,7 @@ func playReceivers(w *world) {
 	d := w.diceFor("plot")
 	c := &cluster{world: w, settings: drawSettings(d), claims: claimTable{}}
 	c.drawQuarantine(w.diceFor("quarantine"))
+	c.drawBatches(w.diceFor("batches"))
 	c.broker = newBroker(c)
 	c.note("%+v", c.settings)
 	for i := range c.Replicas {

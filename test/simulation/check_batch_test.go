@@ -1,0 +1,60 @@
+package simulation
+
+import (
+	"context"
+
+	"github.com/idem-go/idem"
+)
+
+// checkMayJoin is for a run whose message is passed to the handler in a batch of that size.
+func (r *run) checkMayJoin(size int) {
+	switch d := r.delivery; {
+	case r.end != never, r.inCall, r.own != "":
+		d.fail(runIsAllowed, "%v has its result, or is in another call", d)
+	case d.past(d.lostAt), d.settled != idem.Unsettled:
+		d.fail(runIsAllowed, "%v is lost or settled", d)
+	case size > d.Batch.Size:
+		d.fail(limitsHold, "a batch has %d messages", size)
+	case size > 1 && len(d.runs) > 1:
+		d.fail(limitsHold, "the retry of %v isn't alone", d)
+	case d.Timeout > 0 && d.past(r.start+d.Timeout/2):
+		d.fail(contextEnds, "%v has less than half of its time left", d)
+	}
+}
+
+// checkBatchContext checks that ctx ends with the first of the runs' own, and reports whether it may
+// have ended.
+func checkBatchContext(ctx context.Context, runs []*run) (mayHaveEnded bool) {
+	earliest, due := never, never
+	for _, r := range runs {
+		e, d := r.contextBounds()
+		earliest, due = min(earliest, e), min(due, d)
+	}
+	d := runs[0].delivery
+	d.checkContextBounds(ctx, earliest, due)
+	return d.reached(earliest)
+}
+
+// checkBatchResult returns the result of r, for which Batch has returned err. A message has either
+// its own result, or a Transient error.
+func (r *run) checkBatchResult(err error) result {
+	d, transient := r.delivery, idem.IsTransient(err)
+	switch {
+	case r.inCall:
+		d.fail(runIsAllowed, "the run of %v ends during its call", d)
+	case r.own == "" && !transient:
+		d.fail(rejectionEarned, "%v has no result of its own, but returns %v", d, err)
+	case r.own == "", r.excused && transient && r.own.isExcusable():
+		return failsTransiently
+	case r.own == acksItself: // that decides, whatever the error is
+	case transient != (r.own == failsTransiently), (err == nil) != r.own.returnsNil():
+		d.fail(resultHeeded, "%v %s, but returns %v", d, r.own, err)
+	case r.own == exitsGoroutine: // which isn't the Receiver's
+		return fails
+	}
+	return r.own
+}
+
+func (r result) isExcusable() bool { return r.isFailure() || r == asksRequeue || r == asksReject }
+
+func (r result) returnsNil() bool { return r == succeeds || r == requeuesItself || r == rejectsItself }
