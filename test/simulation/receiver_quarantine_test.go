@@ -98,6 +98,7 @@ func (d *delivery) settleForQuarantine(ctx context.Context) error {
 func (d *delivery) killProcess() {
 	d.note("%v %s", d, killsProcess)
 	d.checkKill()
+	d.cluster.lastProgress = d.now() // a step towards the verdict; checkKill bounds their number
 	if d.replica.process == d.process && d.stoppedAt == never {
 		d.replica.restart.Reset(time.Second)
 	}
