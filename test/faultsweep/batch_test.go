@@ -10,8 +10,6 @@ import (
 	"github.com/idem-go/idem/idemstore"
 )
 
-var errHidden = errors.New("the payment failed")
-
 // batch gives two messages to a BatchInbox together. One pays, and the other enqueues an event. The
 // handler replaces the driver's errors, and returns them as BatchErrors.
 func (c *trial) batch(ctx context.Context) error {
@@ -19,7 +17,7 @@ func (c *trial) batch(ctx context.Context) error {
 		results := make(idem.BatchErrors, len(batch))
 		for i, d := range batch {
 			if c.effectOf(ctx, d) != nil {
-				results[i] = errHidden
+				results[i] = errors.New("the payment failed")
 			}
 		}
 		return results

@@ -307,7 +307,7 @@ func (db Database) testBatchConnection(t *testing.T) {
 				db.Proxy.Cut()
 			}
 			if db.Insert(ctx) != nil {
-				return errDeclined
+				return fmt.Errorf("%s is declined", d.Name)
 			}
 			return nil
 		}
