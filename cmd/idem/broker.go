@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
@@ -151,7 +152,10 @@ func openKafka(ctx context.Context, addr *address, r route) (idemdlq.Queue, func
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := ping(ctx, addr, client.Ping); err != nil {
+	if err = ping(ctx, addr, client.Ping); err == nil && r.to != "" {
+		err = checkTopic(ctx, client, r.to)
+	}
+	if err != nil {
 		client.Close()
 		return nil, nil, err
 	}
@@ -160,6 +164,15 @@ func openKafka(ctx context.Context, addr *address, r route) (idemdlq.Queue, func
 		return copying{letters}, client.Close, nil
 	}
 	return letters, client.Close, nil
+}
+
+// checkTopic finds a mistyped target, which a redrive would notice only at its first dead letter.
+func checkTopic(ctx context.Context, client *kgo.Client, topic string) error {
+	topics, err := kadm.NewClient(client).ListTopics(ctx, topic)
+	if err := cmp.Or(err, topics.Error()); err != nil {
+		return fmt.Errorf("looking up the topic %q: %w", topic, err)
+	}
+	return nil
 }
 
 // copying is a dead-letter topic whose redrive deletes nothing.

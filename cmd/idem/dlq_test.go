@@ -57,13 +57,13 @@ func TestDeadLettersAreListedAndRedriven(t *testing.T) {
 
 func TestAMistypedQueueIsAnErrorAndNotCreated(t *testing.T) {
 	eachBroker(t, func(t *testing.T, q *queues) {
-		q.reject("m1", "no such customer", "{}")
 		typo := uniqueName()
 		require.Contains(t, q.run(t, exitFailed, "dlq", "list", typo).stderr, typo)
 		require.Contains(t, q.run(t, exitFailed, append([]string{"dlq", "redrive", typo, "--yes"}, q.to...)...).stderr, typo)
 		if !strings.HasSuffix(t.Name(), "/jetstream") { // it has no --to
 			require.Contains(t, q.run(t, exitFailed, "dlq", "redrive", q.dead, "--to", typo, "--yes").stderr, typo)
 		}
+		q.reject("m1", "no such customer", "{}")
 		require.Contains(t, q.run(t, exitNotFound, q.redrive("--origin", typo, "--yes")...).stderr, typo)
 		require.False(t, q.exists(typo))
 		require.Len(t, q.json(t, 0, q.list()...), 1)

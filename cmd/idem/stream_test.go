@@ -60,8 +60,8 @@ func (d *database) fillParked(t *testing.T, count, errorSize int) {
 
 func (d *database) fillUnfinished(t *testing.T, count int) {
 	idAndExpiry := map[string]string{
-		"postgres": "sha256(n::text::bytea), now() + interval '1 day'",
-		"mysql":    "UNHEX(SHA2(n, 256)), UTC_TIMESTAMP() + INTERVAL 1 DAY",
+		"postgres": "lpad(n::text, 32, '0')::bytea, now() + interval '1 day'",
+		"mysql":    "LPAD(n, 32, '0'), UTC_TIMESTAMP() + INTERVAL 1 DAY",
 		"sqlite":   "CAST(printf('%032d', n) AS BLOB), (unixepoch() + 86400) * 1000",
 	}[d.kind]
 	d.exec(t, fmt.Sprintf("INSERT INTO %s (id, expires_at, token, fingerprint, done) SELECT %s, '', '', false FROM %s",
