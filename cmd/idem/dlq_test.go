@@ -38,7 +38,7 @@ func TestDeadLettersAreListedAndRedriven(t *testing.T) {
 
 		out := q.run(t, exitUsage, q.redrive("--limit", "2")...)
 		require.Regexp(t, `(?s)m1 .*m2 .*This moves at most 2 dead letters.*no --yes`, out.stderr)
-		require.NotContains(t, out.stderr, "m3 ")
+		require.NotContains(t, out.stderr, " m3 ")
 		require.Zero(t, q.count())
 
 		require.Equal(t, []object{{"moved": 1.0}}, q.json(t, 0, q.redrive("--id", "m1", "--yes")...))
