@@ -15,7 +15,7 @@ import (
 //
 // A delivery may implement more interfaces, which a [Receiver] then uses:
 //
-//   - to describe the message: [Grouper], [HeaderGetter], [SystemNamer], [RedeliveryKeyer], [RedeliveryReporter]
+//   - to describe the message: [Grouper], [HeaderGetter], [SystemNamer], [RedeliveryKeyer], [RedeliveryReporter], [DeliveryCountReporter]
 //   - to describe the broker: [Prefetcher], [LastReporter], [DeliveryCounter], [DeadLetterer], [BrokerDeadLetterer]
 //   - for deadlines and rebalances: [Extender], [WaitLimiter], [RunLimiter]
 //   - to follow the Receiver: [RunListener], [GroupListener], [PostponeListener], [DoneListener]

@@ -22,7 +22,7 @@ const logInterval = time.Minute
 type logLimits struct {
 	missingID, unreachableAttempts atomic.Bool // once
 
-	failure, transient, failing, slow, lost, overtaken, arrivedAcked, brokerError backoff.Throttle
+	failure, transient, failing, slow, lost, overtaken, arrivedAcked, redelivered, brokerError backoff.Throttle
 }
 
 // throttled returns level once in each logInterval, and otherwise Debug.
@@ -71,6 +71,18 @@ func (l *reporter) runEnded(r *run, s situation) {
 func (l *reporter) arrivedAcked() {
 	l.log(throttled(&l.limits.arrivedAcked, slog.LevelWarn),
 		"idem: a delivery arrived acked, so its handler doesn't run; for a source that acks on receipt, use idem.AutoAck")
+}
+
+// suspiciousDeliveries is more than a few restarts cause.
+const suspiciousDeliveries = 10
+
+// firstRun is called before a message's first run in this Receiver, which may be the process's last.
+func (l *reporter) firstRun(d Delivery) {
+	if counter, ok := d.(DeliveryCountReporter); ok && counter.DeliveryCount() >= suspiciousDeliveries {
+		l.log(throttled(&l.limits.redelivered, slog.LevelWarn),
+			"idem: a message has been delivered many times; if the process keeps dying, idemstore.Quarantine finds the message that kills it",
+			slog.Int("deliveries", counter.DeliveryCount()))
+	}
 }
 
 func (l *reporter) missingID() {

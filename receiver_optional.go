@@ -46,6 +46,13 @@ type RedeliveryReporter interface {
 	Redelivered() bool
 }
 
+// DeliveryCountReporter is a [Delivery] whose broker counts deliveries. The Receiver warns of a high
+// count that its own failures don't explain, since the message may be killing the process.
+type DeliveryCountReporter interface {
+	// DeliveryCount returns how often the message is known to have been delivered, at least 1.
+	DeliveryCount() int
+}
+
 // LastReporter is a [Delivery] whose broker may drop a message that is requeued.
 type LastReporter interface {
 	// Last reports whether a requeue could lose the message. The Receiver then retries it in

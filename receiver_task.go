@@ -228,6 +228,9 @@ func (t *task[D]) callHandler() (err error) {
 		t.r.monitor().enter(&t.activity, phaseWaiting)
 	}()
 	defer t.report.recover("the handler", &err)
+	if t.failures.runs == 0 {
+		t.report.firstRun(t.d)
+	}
 	return t.r.Handle(ctx, t.d)
 }
 

@@ -41,8 +41,7 @@ func Quarantine[D idem.Delivery](store Store, consumer string, handle func(conte
 	}
 	q.marks = markStore{store: store, lease: q.options.lease, log: q.log}
 	if err := q.validate(); err != nil {
-		// A wrong set-up must not send good messages to the dead letters.
-		return func(context.Context, D) error { return idem.Transient(err) }
+		return refuse[D](err)
 	}
 	return q.receive
 }

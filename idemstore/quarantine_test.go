@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -529,4 +530,40 @@ func BenchmarkQuarantine(b *testing.B) {
 			}
 		})
 	}
+}
+
+func TestQuarantineAroundABatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var mu sync.Mutex
+		var batches [][]string
+		batch := idem.Batch(func(_ context.Context, batch []*invoice) error {
+			time.Sleep(time.Second)
+			var ids []string
+			for _, d := range batch {
+				ids = append(ids, d.ID)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			batches = append(batches, ids)
+			return nil
+		}, idem.BatchOptions{Size: 10})
+		store := idemstore.NewMemory()
+		die(t, store, newInvoice("suspect"), 2)
+		r := oneAttempt(quarantined(store, batch), 10*time.Second)
+
+		var consumer sync.WaitGroup
+		for i := range 41 {
+			d := newInvoice(fmt.Sprint(i))
+			if i == 20 {
+				d.ID = "suspect"
+			}
+			consumer.Go(func() { assert.NoError(t, r.Receive(t.Context(), d)) })
+			synctest.Wait()
+		}
+		consumer.Wait()
+		assert.Contains(t, batches, []string{"suspect"})
+		assert.Len(t, slices.Concat(batches...), 41)
+		assert.Less(t, len(batches), 10, "the others run in batches")
+		assert.Zero(t, countMarks(t, store))
+	})
 }

@@ -21,16 +21,17 @@ type Delivery struct {
 }
 
 var (
-	_ idem.Delivery           = (*Delivery)(nil)
-	_ idem.HeaderGetter       = (*Delivery)(nil)
-	_ idem.SystemNamer        = (*Delivery)(nil)
-	_ idem.Prefetcher         = (*Delivery)(nil)
-	_ idem.RedeliveryReporter = (*Delivery)(nil)
-	_ idem.LastReporter       = (*Delivery)(nil)
-	_ idem.DeadLetterer       = (*Delivery)(nil)
-	_ idem.BrokerDeadLetterer = (*Delivery)(nil)
-	_ idem.WaitLimiter        = (*Delivery)(nil)
-	_ idem.RunListener        = (*Delivery)(nil)
+	_ idem.Delivery              = (*Delivery)(nil)
+	_ idem.HeaderGetter          = (*Delivery)(nil)
+	_ idem.SystemNamer           = (*Delivery)(nil)
+	_ idem.Prefetcher            = (*Delivery)(nil)
+	_ idem.RedeliveryReporter    = (*Delivery)(nil)
+	_ idem.DeliveryCountReporter = (*Delivery)(nil)
+	_ idem.LastReporter          = (*Delivery)(nil)
+	_ idem.DeadLetterer          = (*Delivery)(nil)
+	_ idem.BrokerDeadLetterer    = (*Delivery)(nil)
+	_ idem.WaitLimiter           = (*Delivery)(nil)
+	_ idem.RunListener           = (*Delivery)(nil)
 )
 
 // NewDelivery returns a delivery to test a handler with. Nobody is told how it is settled;
@@ -144,6 +145,9 @@ func (d *Delivery) EndRun() {
 
 // Redelivered reports whether the message may have been delivered before.
 func (d *Delivery) Redelivered() bool { return d.msg.Redelivered }
+
+// DeliveryCount returns how often a quorum queue has delivered the message. On other queues it is 1.
+func (d *Delivery) DeliveryCount() int { return d.redeliveries + 1 }
 
 // HasDeadLetters reports whether Reject publishes to a dead-letter queue.
 func (d *Delivery) HasDeadLetters() bool {

@@ -41,6 +41,7 @@ var _ interface {
 	idem.PostponeListener
 	idem.Prefetcher
 	idem.RedeliveryReporter
+	idem.DeliveryCountReporter
 	idem.SystemNamer
 } = (*Delivery)(nil)
 
@@ -174,6 +175,9 @@ func (d *Delivery) Settled() idem.Outcome { return d.settlement.Outcome() }
 
 // Redelivered reports whether the message may have been delivered before.
 func (d *Delivery) Redelivered() bool { return d.meta.NumDelivered > 1 }
+
+// DeliveryCount returns how often JetStream has delivered the message.
+func (d *Delivery) DeliveryCount() int { return int(d.meta.NumDelivered) }
 
 // HasDeadLetters reports whether the options allow [Delivery.Reject].
 func (d *Delivery) HasDeadLetters() bool { return d.source.canReject() }

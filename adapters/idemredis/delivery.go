@@ -34,6 +34,7 @@ var _ interface {
 	idem.HeaderGetter
 	idem.LastReporter
 	idem.RedeliveryReporter
+	idem.DeliveryCountReporter
 	idem.SystemNamer
 } = (*Delivery)(nil)
 
@@ -152,6 +153,9 @@ func (d *Delivery) Settled() idem.Outcome { return d.deadline.Outcome() }
 
 // Redelivered reports whether the message may have been delivered before.
 func (d *Delivery) Redelivered() bool { return d.count > 1 }
+
+// DeliveryCount returns how often Redis has delivered the entry.
+func (d *Delivery) DeliveryCount() int { return int(d.count) }
 
 // Lost reports whether another process may have claimed the entry.
 func (d *Delivery) Lost() bool { return !d.deleted.Load() && d.deadline.Lost() }

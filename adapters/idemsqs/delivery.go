@@ -39,6 +39,7 @@ var _ interface {
 	idem.Grouper
 	idem.HeaderGetter
 	idem.RedeliveryReporter
+	idem.DeliveryCountReporter
 	idem.SystemNamer
 	idem.WaitLimiter
 } = (*Delivery)(nil)
@@ -122,6 +123,9 @@ func (d *Delivery) BrokerDeadLetters() (enabled, onNextRequeue bool) {
 
 // Redelivered reports whether the message may have been delivered before.
 func (d *Delivery) Redelivered() bool { return d.deliveries() > 1 }
+
+// DeliveryCount returns approximately how often SQS has delivered the message.
+func (d *Delivery) DeliveryCount() int { return d.deliveries() }
 
 // Lost reports whether the visibility timeout is over: this message's, or in a FIFO queue that
 // of an unhandled message before it in its group.

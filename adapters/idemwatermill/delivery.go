@@ -57,13 +57,14 @@ type Delivery struct {
 }
 
 var (
-	_ idem.Delivery           = (*Delivery)(nil)
-	_ idem.HeaderGetter       = (*Delivery)(nil)
-	_ idem.SystemNamer        = (*Delivery)(nil)
-	_ idem.RedeliveryKeyer    = (*Delivery)(nil)
-	_ idem.LastReporter       = (*Delivery)(nil)
-	_ idem.DeadLetterer       = (*Delivery)(nil)
-	_ idem.BrokerDeadLetterer = (*Delivery)(nil)
+	_ idem.Delivery              = (*Delivery)(nil)
+	_ idem.HeaderGetter          = (*Delivery)(nil)
+	_ idem.SystemNamer           = (*Delivery)(nil)
+	_ idem.RedeliveryKeyer       = (*Delivery)(nil)
+	_ idem.LastReporter          = (*Delivery)(nil)
+	_ idem.DeliveryCountReporter = (*Delivery)(nil)
+	_ idem.DeadLetterer          = (*Delivery)(nil)
+	_ idem.BrokerDeadLetterer    = (*Delivery)(nil)
 )
 
 // result is what the middleware returns.
@@ -216,6 +217,9 @@ func (d *Delivery) Reject(ctx context.Context, cause error) error {
 
 // HasDeadLetters reports whether PoisonQueue has tried to take the message.
 func (d *Delivery) HasDeadLetters() bool { return d.Header(middleware.ReasonForPoisonedKey) != "" }
+
+// DeliveryCount returns how often a quorum queue has delivered the message. Elsewhere it is 1.
+func (d *Delivery) DeliveryCount() int { return max(d.redeliveries, 0) + 1 }
 
 // Last reports whether a quorum queue has redelivered the message so often that it should not be
 // nacked again.
