@@ -11,6 +11,9 @@ import (
 // Run is router.Run for services with a readiness probe: r.Status().Consuming is true only while
 // the router runs and connected, which may be nil, returns true. A middleware alone sees neither.
 // Like a router, r can't be used again afterwards.
+//
+// With watermill-amqp, connected is the subscriber's IsConnected. In version 3.0 that method races
+// with closing and reconnecting, so pass nil in tests that use the race detector.
 func Run(ctx context.Context, router *message.Router, r *Receiver, connected func() bool) error {
 	if router == nil || r == nil {
 		return errors.New("idemwatermill: Run: the router or the receiver is nil")
