@@ -31,7 +31,7 @@ func dialRabbitMQ() (*amqp.Connection, error) { return amqp.Dial(brokers["Rabbit
 
 // Of 200 messages 3 kill their process, which a supervisor restarts. The bound on crashes needs a
 // machine on which Redis answers within two seconds.
-func TestQuarantineEndsACrashLoop(t *testing.T) {
+func TestSoakQuarantineEndsACrashLoop(t *testing.T) {
 	const messages = 200
 	conn, err := dialRabbitMQ()
 	require.NoError(t, err)
@@ -115,7 +115,7 @@ func (s *supervisor) runUntil(fatal []string, done func() bool) (crashed bool) {
 func TestQuarantinedProcess(t *testing.T) {
 	queue, fatal := os.Getenv("QUARANTINED_QUEUE"), strings.Fields(os.Getenv("FATAL_IDS"))
 	if queue == "" {
-		t.Skip("it runs as a child of TestQuarantineEndsACrashLoop")
+		t.Skip("it runs as a child of TestSoakQuarantineEndsACrashLoop")
 	}
 	options, err := redis.ParseURL(brokers["Redis"].url)
 	require.NoError(t, err)
