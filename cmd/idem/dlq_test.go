@@ -115,7 +115,8 @@ func TestAnInterruptedRedriveLosesNothing(t *testing.T) {
 	cmd.Stdout = &stdout
 	require.NoError(t, cmd.Start())
 	lines := bufio.NewScanner(stderr)
-	require.True(t, lines.Scan() && lines.Scan(), "the plan, then progress")
+	require.True(t, lines.Scan(), "the plan")
+	require.True(t, lines.Scan(), "progress")
 	require.Regexp(t, `^Moved \d+ dead letters? so far`, lines.Text())
 	_ = cmd.Process.Signal(os.Interrupt)
 	_, _ = io.Copy(io.Discard, stderr)
