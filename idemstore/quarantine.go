@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/logging"
 )
 
@@ -62,6 +63,7 @@ type quarantine[D idem.Delivery] struct {
 	options         quarantineOptions
 	marks           markStore
 	missingIDLogged atomic.Bool
+	suspectLog      backoff.Throttle
 }
 
 // candidate is a delivery during one call of the Handle.
@@ -156,8 +158,7 @@ func (q *quarantine[D]) runUnlessMarked(ctx context.Context, m *candidate[D]) (m
 
 func (q *quarantine[D]) callHandler(ctx context.Context, m *candidate[D], unmark func()) error {
 	if m.isSuspect() {
-		q.log(ctx, slog.LevelWarn, "a process died while this message ran, so it runs alone",
-			"deaths", len(m.leftovers), "queue", m.id.Destination, "id", m.id.ID)
+		q.logSuspect(ctx, m)
 	}
 	ctx, cancel := withOvertime(ctx, m.delivery, time.Since(m.arrived))
 	defer cancel()
@@ -239,6 +240,17 @@ func (q *quarantine[D]) runningElsewhere() error {
 func isFinished(d idem.Delivery, err error) bool {
 	outcome := resultOf(d, err).outcome
 	return outcome == idem.Ack || outcome == idem.Reject || d.Settled() == idem.Ack
+}
+
+// logSuspect warns of each message that has died alone. One crash can make suspects of hundreds of
+// others, so those share a warning.
+func (q *quarantine[D]) logSuspect(ctx context.Context, m *candidate[D]) {
+	level := slog.LevelDebug
+	if len(m.leftovers) > 1 || q.suspectLog.Allow(warnInterval) {
+		level = slog.LevelWarn
+	}
+	q.log(ctx, level, "a process died while this message ran, so it runs alone",
+		"deaths", len(m.leftovers), "queue", m.id.Destination, "id", m.id.ID)
 }
 
 func (q *quarantine[D]) log(ctx context.Context, level slog.Level, text string, attrs ...any) {

@@ -18,8 +18,14 @@ import (
 // fatalMarks marks, with the IDs of markID: number 0 is for a run among other messages, and each
 // later one is for a run alone, after the mark before it was left behind.
 //
-// Both markLifetime and markID are a stored format, which replicas of different releases share.
+// markLifetime, markID and markFingerprint are a stored format, which replicas of different releases share.
 const markLifetime = 24 * time.Hour
+
+var markFingerprint = NewFingerprint(1, []byte("quarantine"))
+
+// IsQuarantineMark reports whether c is a mark of [Quarantine], and so stands for no work. Marks are
+// among a store's unfinished claims.
+func (c Claim) IsQuarantineMark() bool { return c.Fingerprint == markFingerprint }
 
 // markID returns the zero ID for a message without an id.
 func markID(consumer string, id idem.Identity, number int) ID {
@@ -60,7 +66,7 @@ func (s *markStore) place(ctx context.Context, id ID, maxRun time.Duration) (unm
 		s.warnOfOutage(ctx, err)
 		return func() {}, false
 	}
-	mark, since := Claim{ID: id, Token: NewToken()}, time.Now()
+	mark, since := Claim{ID: id, Token: NewToken(), Fingerprint: markFingerprint}, time.Now()
 	var won bool
 	err := s.call(ctx, mark, func(ctx context.Context) (err error) {
 		won, err = s.store.Claim(ctx, mark, markLifetime)

@@ -135,6 +135,36 @@ func TestQuarantineKeepsItsStoredFormat(t *testing.T) {
 	assert.ErrorIs(t, quarantined(store, mustNotRun(t))(t.Context(), d), idemstore.ErrQuarantined)
 }
 
+func TestAMarkIsNoInterruptedWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := idemstore.NewMemory()
+		die(t, store, newInvoice("killer"), 1)
+		work := idemstore.Claim{ID: idemstore.NewID("payment"), Token: idemstore.NewToken()}
+		_, err := store.Claim(t.Context(), work, time.Hour)
+		require.NoError(t, err)
+		interrupted, err := idemstore.Interrupted(t.Context(), store, time.Minute)
+		require.NoError(t, err)
+		require.Len(t, interrupted, 1)
+		assert.Equal(t, work, interrupted[0].Claim)
+	})
+}
+
+func TestTheSuspectsOfOneCrashShareAWarning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, ids := idemstore.NewMemory(), []string{"a", "b", "c", "killer"}
+		for _, id := range ids {
+			die(t, store, newInvoice(id), 1)
+		}
+		die(t, store, newInvoice("killer"), 1)
+		var log strings.Builder
+		handle := quarantined(store, renders, idemstore.WithQuarantineLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		for _, id := range ids {
+			require.NoError(t, handle(t.Context(), newInvoice(id)))
+		}
+		assert.Regexp(t, `^.* deaths=1 .*id=a .*\n.* deaths=2 .*id=killer .*\n$`, log.String())
+	})
+}
+
 func TestQuarantinePausesAfterARejection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := idemstore.NewMemory()

@@ -70,7 +70,7 @@ func Unfinished(ctx context.Context, store Inspector) iter.Seq2[Record, error] {
 // must be the longest Lease of all who use the store (30 seconds by default).
 //
 // Work looks interrupted too if it has run for over an hour, or if its process is frozen or can't
-// reach the store.
+// reach the store. The marks of [Quarantine] are left out.
 func Interrupted(ctx context.Context, store Inspector, lease time.Duration) ([]Record, error) {
 	if lease < minLease {
 		return nil, fmt.Errorf("idemstore: the lease is %v, but must be at least %v", lease, minLease)
@@ -80,7 +80,9 @@ func Interrupted(ctx context.Context, store Inspector, lease time.Duration) ([]R
 		if err != nil {
 			return nil, err
 		}
-		unfinished = append(unfinished, rec)
+		if !rec.IsQuarantineMark() {
+			unfinished = append(unfinished, rec)
+		}
 	}
 	if len(unfinished) > 0 && !backoff.Sleep(ctx, lease) {
 		return nil, fmt.Errorf("idemstore: watching unfinished claims for %v: %w", lease, ctx.Err())

@@ -224,6 +224,9 @@ func printUnfinished(ctx context.Context, store claimStore, print func(row) erro
 			return err
 		}
 		for _, rec := range page.Claims {
+			if rec.IsQuarantineMark() {
+				continue
+			}
 			if err := print(unfinishedRow{newClaimRow("", "", rec)}); err != nil {
 				return err
 			}
