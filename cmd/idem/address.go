@@ -147,6 +147,9 @@ func (a *address) parseParams(query string) error {
 		if err != nil || !paramPattern.MatchString(param) || a.params.Has(name) {
 			return errors.New("each parameter of the URL must be NAME=VALUE, percent-encoded, and stand once")
 		}
+		if value == "" { // a script's unset variable must not turn off TLS, or select another server
+			return errors.New("a parameter of the URL has no value")
+		}
 		a.params.Set(name, value)
 	}
 	return nil

@@ -36,11 +36,12 @@ var malformed = []string{
 	"postgres://u:hunter2/db", "postgres://u:hunter/2@h/db", "postgres://u:hunter?2@h/db", "postgres://u:hunter%2@h/db",
 	"postgres://h/db?password=a@hunter2", "postgres://h/db?password=a&hunter2", "postgres://h/%zz", "redis://h?tls=true&tls=false",
 	"u:hunter2@tcp(h:3306)/db", "mysql://u:hunter2@tcp(h:3306)/db", "host=h password=hunter2",
+	"sqs://eu-west-1?endpoint=", "postgres://h/db?host=",
 }
 
 // FuzzParseAddress checks that an accepted URL names its server, and that its password is hidden.
 func FuzzParseAddress(f *testing.F) {
-	for _, text := range append(malformed, "sqlite:x", "kafka://u:p%2F@a:1,[::1]/x?a=b&c=", "redis://:\"\n@h") {
+	for _, text := range append(malformed, "sqlite:x", "kafka://u:p%2F@a:1,[::1]/x?a=b&c=d", "redis://:\"\n@h") {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

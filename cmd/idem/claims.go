@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -169,7 +170,7 @@ func (c *claimsCommand) change(ctx context.Context, args []string, how claimChan
 			return err
 		}
 		changed, err := how.applyAll(ctx, store, claims)
-		return errors.Join(err, c.report(how.done, changed, "claim"))
+		return cmp.Or(err, c.report(how.done, changed, "claim"))
 	})
 }
 

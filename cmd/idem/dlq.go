@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -148,12 +149,17 @@ func (c *dlqCommand) runRedrive(ctx context.Context, args []string) error {
 		return err
 	}
 	defer disconnect()
+	var shown []string
 	if !c.yes { // on RabbitMQ and SQS a preview costs a delivery
-		if err := c.preview(ctx, queue); err != nil {
+		if shown, err = c.preview(ctx, queue); err != nil {
 			return err
 		}
 	}
-	if err := c.confirm(ctx, c.plan()); err != nil {
+	filter, which := c.filter, c.describeFilter()
+	if len(shown) > 0 { // others may come or go during the question, and SQS keeps no order
+		filter.IDs, filter.Limit, which = shown, len(shown), counted(len(shown), "dead letter")
+	}
+	if err := c.confirm(ctx, c.plan(which)); err != nil {
 		return err
 	}
 	verb := "Moved"
@@ -161,43 +167,42 @@ func (c *dlqCommand) runRedrive(ctx context.Context, args []string) error {
 		verb = "Copied"
 	}
 	progress := progress{stderr: c.stderr, verb: verb, noun: "dead letter", printed: time.Now()}
-	moved, err := queue.Redrive(ctx, c.filter, func(idemdlq.Letter) { progress.add(1) })
+	moved, err := queue.Redrive(ctx, filter, func(idemdlq.Letter) { progress.add(1) })
 	if err == nil {
 		err = c.checkOrigin(moved)
 	}
-	return errors.Join(err, c.report(verb, int64(moved), "dead letter"))
+	return cmp.Or(err, c.report(verb, int64(moved), "dead letter"))
 }
 
-// preview shows the first of the selected dead letters.
-func (c *dlqCommand) preview(ctx context.Context, queue idemdlq.Queue) error {
+// preview shows the first of the selected dead letters. If those are all, it returns their ids.
+func (c *dlqCommand) preview(ctx context.Context, queue idemdlq.Queue) (ids []string, _ error) {
 	filter := c.filter
 	if filter.Limit == 0 || filter.Limit > previewRows {
 		filter.Limit = previewRows + 1
 	}
 	var rows []letterRow
 	err := c.visit(ctx, queue, filter, func(r letterRow) error {
-		rows = append(rows, r)
+		rows, ids = append(rows, r), append(ids, r.ID)
 		return nil
 	})
 	if errors.Is(err, idemdlq.ErrRefused) { // the broker may still allow the redrive
 		c.stderr.printf("Not all dead letters can be shown: %s", commandTerms.Replace(err.Error()))
+		ids = nil
 	} else if err != nil {
-		return err
+		return nil, err
 	} else if len(rows) == 0 {
 		c.stderr.printf("%q has no dead letters now.", c.route.from)
 	}
 	err = preview(rows[:min(len(rows), previewRows)])
 	if len(rows) > previewRows {
 		c.stderr.printf("... and more")
+		ids = nil
 	}
-	return err
+	return ids, err
 }
 
-func (c *dlqCommand) plan() string {
-	verb, which, target := "moves", "all dead letters", "the original queue"
-	if c.route.copy {
-		verb = "copies"
-	}
+func (c *dlqCommand) describeFilter() string {
+	which := "all dead letters"
 	if c.filter.Limit > 0 {
 		which = "at most " + counted(c.filter.Limit, "dead letter")
 	}
@@ -206,6 +211,14 @@ func (c *dlqCommand) plan() string {
 	}
 	if c.filter.Origin != "" {
 		which += fmt.Sprintf(" of the origin %q", c.filter.Origin)
+	}
+	return which
+}
+
+func (c *dlqCommand) plan(which string) string {
+	verb, target := "moves", "the original queue"
+	if c.route.copy {
+		verb = "copies"
 	}
 	if c.route.to != "" {
 		target = strconv.Quote(c.route.to)

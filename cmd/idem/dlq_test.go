@@ -37,7 +37,7 @@ func TestDeadLettersAreListedAndRedriven(t *testing.T) {
 		require.Equal(t, []any{"no such customer", body}, []any{letters[0]["error"], letters[0]["body"]})
 
 		out := q.run(t, exitUsage, q.redrive("--limit", "2")...)
-		require.Regexp(t, `(?s)m1 .*m2 .*This moves at most 2 dead letters.*no --yes`, out.stderr)
+		require.Regexp(t, `(?s)m1 .*m2 .*This moves 2 dead letters.*no --yes`, out.stderr)
 		require.NotContains(t, out.stderr, " m3 ")
 		require.Zero(t, q.count())
 
@@ -53,6 +53,46 @@ func TestDeadLettersAreListedAndRedriven(t *testing.T) {
 		q.awaitCount(t, 3)
 		require.Contains(t, q.run(t, 0, q.list()...).stderr, "has no dead letters")
 	})
+}
+
+func TestARedriveMovesOnlyWhatItHasShown(t *testing.T) {
+	eachBroker(t, func(t *testing.T, q *queues) {
+		q.reject("shown", "no such customer", "{}")
+		term := q.onTerminal(t, q.redrive()...)
+		require.True(t, term.awaitQuestion())
+		q.reject("later", "no such customer", "{}")
+
+		screen, code := term.answer("y\n")
+		require.Zero(t, code, screen)
+		require.Contains(t, screen, "Moved 1 dead letter.")
+		require.Equal(t, []string{"later"}, field(q.json(t, 0, q.list()...), "message_id"))
+	})
+}
+
+func TestARedriveMovesMoreThanAPreviewHasRoomFor(t *testing.T) {
+	t.Parallel()
+	q := newRedisStreams(t)
+	for i := range previewRows + 2 {
+		q.reject(strconv.Itoa(i), "no such customer", "{}")
+	}
+	screen, code := q.onTerminal(t, q.redrive()...).answer("y\n")
+	require.Zero(t, code, screen)
+	require.Contains(t, screen, "... and more\nThis moves all dead letters")
+	require.Equal(t, previewRows+2, q.count())
+}
+
+func TestARedriveTakesNoSubstituteForWhatItHasShown(t *testing.T) {
+	t.Parallel()
+	q := newRedisStreams(t)
+	q.reject("shown", "no such customer", "{}")
+	q.reject("next", "no such customer", "{}")
+	term := q.onTerminal(t, q.redrive("--limit", "1")...)
+	require.True(t, term.awaitQuestion())
+	q.run(t, 0, q.redrive("--id", "shown", "--yes")...)
+
+	screen, code := term.answer("y\n")
+	require.Equal(t, exitNotFound, code, screen)
+	require.Equal(t, 1, q.count())
 }
 
 func TestAMistypedQueueIsAnErrorAndNotCreated(t *testing.T) {
@@ -131,21 +171,36 @@ func TestAnInterruptedRedriveLosesNothing(t *testing.T) {
 	require.Equal(t, total, q.count())
 }
 
+func closedPipe(t *testing.T) *os.File {
+	reader, writer, err := os.Pipe()
+	require.NoError(t, err)
+	require.NoError(t, reader.Close())
+	t.Cleanup(func() { _ = writer.Close() })
+	return writer
+}
+
 func TestAClosedPipeEndsAListingQuietly(t *testing.T) {
 	eachBroker(t, func(t *testing.T, q *queues) {
 		for _, id := range []string{"m1", "m2"} {
 			q.reject(id, "no such customer", strings.Repeat("x", 10_000))
 		}
-		reader, writer, err := os.Pipe()
-		require.NoError(t, err)
-		require.NoError(t, reader.Close())
-		defer writer.Close()
 		var stderr strings.Builder
 		cmd := q.command(t, q.list("--body", "--json")...)
-		cmd.Stdout, cmd.Stderr = writer, &stderr
+		cmd.Stdout, cmd.Stderr = closedPipe(t), &stderr
 		_ = cmd.Run()
 		require.Equal(t, exitClosedPipe, cmd.ProcessState.ExitCode())
 		require.Empty(t, stderr.String())
 		require.Equal(t, []string{"m1", "m2"}, field(q.json(t, 0, q.list()...), "message_id"))
 	})
+}
+
+func TestAClosedPipeHidesNoFailure(t *testing.T) {
+	t.Parallel()
+	q, typo := newRedisStreams(t), uniqueName()
+	var stderr strings.Builder
+	cmd := q.command(t, "dlq", "redrive", q.dead, "--to", typo, "--yes")
+	cmd.Stdout, cmd.Stderr = closedPipe(t), &stderr
+	_ = cmd.Run()
+	require.Equal(t, exitFailed, cmd.ProcessState.ExitCode())
+	require.Regexp(t, "idem: .*"+typo, stderr.String())
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -50,6 +51,8 @@ func TestAWrongCommandLineIsNamed(t *testing.T) {
 		"doctor --store kafka://HOST":                     `scheme is "kafka"`,
 		"doctor --store redis://HOST?tsl=true":            `no parameter "tsl"`,
 		"doctor --store redis://HOST?tls=yes":             "true or false",
+		"doctor --store redis://HOST?tls_ca=":             "has no value",
+		"migrate --store postgres://u@HOST/":              "names no database",
 		"doctor --store redis://HOST/db":                  "must be a number",
 		"outbox stats --store redis://HOST":               "no outbox",
 		"dlq redrive dead --broker redis://HOST":          "needs --to",
@@ -69,7 +72,7 @@ func TestAWrongCommandLineIsNamed(t *testing.T) {
 func TestNoPasswordIsPrinted(t *testing.T) {
 	t.Parallel()
 	host := hangsUp(t)
-	sh := shell{env: []string{"IDEM_STORE=postgres://u:hunter2@" + host, "IDEM_BROKER=amqp://u:hunter2@" + host}}
+	sh := shell{env: []string{"IDEM_STORE=postgres://u:hunter2@" + host + "/db", "IDEM_BROKER=amqp://u:hunter2@" + host}}
 	for line, code := range map[string]int{
 		"doctor --help":   0,
 		"dlq list --help": 0,
@@ -93,6 +96,16 @@ func TestNoPasswordIsPrinted(t *testing.T) {
 	} {
 		out := sh.run(t, code, strings.Fields(strings.ReplaceAll(line, "HOST", host))...)
 		require.NotContains(t, out.stdout+out.stderr, "hunter", line)
+	}
+}
+
+func TestAPasswordInTheFormOfAnotherToolIsHidden(t *testing.T) {
+	t.Parallel()
+	for _, arg := range []string{
+		"host=db password='my hunter2'", `host=db password = 'it\'s hunter2'`, "host=db password = hunter2",
+		"postgres://db/shop?password=my hunter2", "root:hunter2@/shop", "redis://hunter2@db", "tls://hunter2@db", "-phunter2",
+	} {
+		assert.NotContains(t, shell{}.run(t, exitUsage, "doctor", arg).stderr, "hunter")
 	}
 }
 

@@ -44,9 +44,11 @@ func (m *messages) Write(line []byte) (int, error) {
 // the wrong place of the command line.
 var secretPatterns = []*regexp.Regexp{
 	regexp.MustCompile(`(?s)://[^:]*:(.+)@`),
-	regexp.MustCompile(`(?s)nats://([^:]+)@`), // a token
-	regexp.MustCompile(`(?s):(.+)@(?:tcp|unix)\(`),
-	regexp.MustCompile(`(?i)password=([^& ]+)`),
+	regexp.MustCompile(`(?s)(?:nats|tls|rediss?)://([^:]+)@`), // a token, or a password as redis-cli takes it
+	regexp.MustCompile(`(?s):(.+)@(?:tcp\(|unix\(|/)`),
+	regexp.MustCompile(`(?i)[?&]\w*password=([^&]+)`),
+	regexp.MustCompile(`(?is)password\s*=\s*('(?:\\.|[^'\\])*'?|[^& ]+)`),
+	regexp.MustCompile(`(?s)^-p(.+)`), // as mysql takes it
 }
 
 // findSecrets returns the passwords in the texts, in each form in which a message may have them,

@@ -1,8 +1,8 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"os"
@@ -218,7 +218,7 @@ func (c *outboxCommand) resolve(ctx context.Context, outbox *sqlstore.Outbox, na
 	if gone := int64(len(seqs)) - changed; err == nil && gone > 0 {
 		err = exitErrorf(exitNotFound, "%d of the messages had been retried or discarded meanwhile", gone)
 	}
-	return errors.Join(err, c.report(how.done, changed, "message"))
+	return cmp.Or(err, c.report(how.done, changed, "message"))
 }
 
 // resolveBatch is how many messages one statement changes.

@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -52,7 +53,7 @@ func newPrinter(w io.Writer, asJSON bool) *printer {
 func (a *app) list(produce func(print func(row) error) error) (rows int, err error) {
 	p := newPrinter(os.Stdout, a.json)
 	err = produce(p.print)
-	return p.rows, errors.Join(err, p.flush())
+	return p.rows, cmp.Or(err, p.flush())
 }
 
 // printRows is list for rows that are at hand.

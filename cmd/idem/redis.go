@@ -34,6 +34,7 @@ func redisOptions(addr *address) (*redis.UniversalOptions, error) {
 		Addrs:                 addr.hostPorts("6379"),
 		Username:              addr.user,
 		Password:              addr.password,
+		AuthEmptyPassword:     true, // or a user without a password would act as the default user
 		TLSConfig:             tlsConfig,
 		IsClusterMode:         cluster,
 		MasterName:            addr.take("master_name"),

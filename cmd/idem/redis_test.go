@@ -52,3 +52,14 @@ func TestRedisSentinel(t *testing.T) {
 	})
 	requireUsableStore(t, "redis://"+sentinel+"?master_name=shop&sentinel_password=hunter2", master)
 }
+
+func TestARedisUserWithoutAPasswordIsNotTheDefaultUser(t *testing.T) {
+	t.Parallel()
+	server := startRedis(t, "--appendonly", "yes")
+	require.NoError(t, server.Do(t.Context(), "acl", "setuser", "service", "on", "nopass", "~*", "+@all", "-del").Err())
+	doctor := func(code int, user string) output {
+		return shell{}.run(t, code, "doctor", "--store", "redis://"+user+"@"+server.Options().Addr)
+	}
+	require.Contains(t, doctor(exitUnhealthy, "service").stdout, "DEL is refused")
+	require.Contains(t, doctor(exitFailed, "typo").stderr, "WRONGPASS")
+}

@@ -151,6 +151,9 @@ func postgresConnector(addr *address) (driver.Connector, error) {
 	if err != nil {
 		return nil, exitError{err, exitUsage}
 	}
+	if config.Database == "" { // the server would take the user's name
+		return nil, exitErrorf(exitUsage, "the URL names no database, as in postgres://HOST/DATABASE")
+	}
 	config.Password = cmp.Or(password, config.Password)
 	return stdlib.GetConnector(*config), nil
 }
