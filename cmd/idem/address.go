@@ -83,6 +83,9 @@ func parseAddress(text string) (*address, error) {
 		if file = strings.TrimPrefix(file, "//"); file == "" {
 			return nil, errors.New("the URL has no path, as in sqlite:shop.db")
 		}
+		if _, query, _ := strings.Cut(file, "?"); strings.Contains(query, "=") {
+			return nil, errors.New("the URL has parameters, but must be only sqlite: and a path")
+		}
 		return &address{scheme: "sqlite", path: file}, nil
 	}
 	scheme, rest, ok := strings.Cut(text, "://")

@@ -36,7 +36,7 @@ var malformed = []string{
 	"postgres://u:hunter2/db", "postgres://u:hunter/2@h/db", "postgres://u:hunter?2@h/db", "postgres://u:hunter%2@h/db",
 	"postgres://h/db?password=a@hunter2", "postgres://h/db?password=a&hunter2", "postgres://h/%zz", "redis://h?tls=true&tls=false",
 	"u:hunter2@tcp(h:3306)/db", "mysql://u:hunter2@tcp(h:3306)/db", "host=h password=hunter2",
-	"sqs://eu-west-1?endpoint=", "postgres://h/db?host=",
+	"sqs://eu-west-1?endpoint=", "postgres://h/db?host=", "sqlite:shop.db?_pragma=busy_timeout(5000)",
 }
 
 // FuzzParseAddress checks that an accepted URL names its server, and that its password is hidden.

@@ -207,7 +207,7 @@ func (c *claimsCommand) runUnfinished(ctx context.Context, _ []string) error {
 		if c.interrupted {
 			produce, none = c.printInterrupted, "No work was interrupted."
 		}
-		listed, err := c.list(func(print func(row) error) error { return produce(ctx, store, print) })
+		listed, err := c.list(func(print func(row) error) error { return produce(ctx, boundedStore{store}, print) })
 		if err == nil && listed == 0 {
 			c.stderr.printf("%s", none)
 		}
@@ -215,7 +215,20 @@ func (c *claimsCommand) runUnfinished(ctx context.Context, _ []string) error {
 	})
 }
 
-const unfinishedPage = 1000
+const (
+	unfinishedPage = 1000
+	// pageTimeout ends a listing on a silent connection. One page may have to read the whole table.
+	pageTimeout = 10 * time.Minute
+)
+
+// boundedStore gives each page of unfinished claims a deadline, which the stores leave to their caller.
+type boundedStore struct{ claimStore }
+
+func (s boundedStore) ListUnfinished(ctx context.Context, cursor string, limit int) (idemstore.Page, error) {
+	ctx, cancel := context.WithTimeout(ctx, pageTimeout)
+	defer cancel()
+	return s.claimStore.ListUnfinished(ctx, cursor, limit)
+}
 
 // printUnfinished reads the pages itself: idemstore.Unfinished remembers each claim that it yields.
 func printUnfinished(ctx context.Context, store claimStore, print func(row) error) error {

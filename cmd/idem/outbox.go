@@ -233,7 +233,7 @@ func (c *outboxCommand) apply(ctx context.Context, outbox idemoutbox.Admin, seqs
 		}
 		n, err := how.apply(outbox, context.WithoutCancel(ctx), batch...)
 		if progress.add(n); err != nil {
-			return progress.count, err
+			return progress.count, fmt.Errorf("the outcome for %s is unknown: %w", counted(len(batch), "more message"), err)
 		}
 	}
 	return progress.count, nil

@@ -73,7 +73,7 @@ func newService(ctx context.Context, pool *pgxpool.Pool, store *pgstore.Store) (
 func serve(ctx context.Context, listener net.Listener, s *service) error {
 	mux := http.NewServeMux()
 	mux.Handle(refundpb.NewRefundServiceHandler(s, connect.WithReadMaxBytes(1<<16)))
-	server := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second, Protocols: new(http.Protocols)}
+	server := &http.Server{Handler: mux, ReadTimeout: 10 * time.Second, Protocols: new(http.Protocols)}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true) // for gRPC without TLS
 
