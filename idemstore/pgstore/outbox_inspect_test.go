@@ -51,7 +51,8 @@ func TestOutboxListsAllParked(t *testing.T) {
 		got = append(got, rec.ID)
 	}
 	require.Equal(t, want, got)
-	for rec := range outbox.AllParked(t.Context()) {
+	for rec, err := range outbox.AllParked(t.Context()) {
+		require.NoError(t, err)
 		require.Equal(t, "0", rec.ID)
 		break
 	}
