@@ -119,13 +119,15 @@ func (s *system) fill(n int) {
 	s.exec("TRUNCATE payments, idem_claims, idem_outbox")
 	_, err := s.channel.QueuePurge(s.name, false)
 	require.NoError(s.b, err)
-	var last *amqp.DeferredConfirmation
-	for range n {
+	for i := range n {
 		s.sent++
-		last, err = s.channel.PublishWithDeferredConfirm("", s.name, false, false, amqp.Publishing{MessageId: strconv.Itoa(s.sent), Body: body})
+		confirm, err := s.channel.PublishWithDeferredConfirm("", s.name, false, false, amqp.Publishing{MessageId: strconv.Itoa(s.sent), Body: body})
 		require.NoError(s.b, err)
+		// The client keeps the memory of its most pending confirms, which would count as the consumer's.
+		if i%1000 == 0 || i == n-1 {
+			require.True(s.b, confirm.Wait())
+		}
 	}
-	require.True(s.b, last.Wait())
 }
 
 // expect checks that n messages have each left one row and one event.
