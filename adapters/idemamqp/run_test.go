@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/servers"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -77,14 +78,12 @@ func TestRunReturnsErrorsThatOnlyAnotherConfigurationCanMend(t *testing.T) {
 func TestRunWaitsForABrokerThatIsNotUpYet(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, "classic")
-	nobody, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, nobody.Close())
+	nobody := "amqp://127.0.0.1:" + servers.FreePort(t)
 	calls := 0
 	b := newBooks(t, succeed)
 	q.run(b.Receiver, func() (*amqp.Connection, error) {
 		if calls++; calls < 3 {
-			return amqp.Dial("amqp://" + nobody.Addr().String())
+			return amqp.Dial(nobody)
 		}
 		return dial()
 	})

@@ -52,7 +52,7 @@ type source struct {
 	puller   puller
 	idle     chan struct{} // has a value while no fetch is under way
 
-	// Whoever has taken the value of idle may use these.
+	// These belong to the goroutine that has taken the value of idle.
 	pinID        string // the latest that a message has had
 	redelivering bool   // the latest fetch has ended with a redelivery, so the server may have more
 

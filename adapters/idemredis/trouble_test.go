@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -31,18 +30,9 @@ func newServer(t testing.TB) *server {
 	if err != nil {
 		servers.Missing(t, "redis-server", "PATH", "PATH", err)
 	}
-	s := &server{TB: t, port: freePort(t), dir: t.TempDir(), process: &exec.Cmd{Path: path}}
+	s := &server{TB: t, port: servers.FreePort(t), dir: t.TempDir(), process: &exec.Cmd{Path: path}}
 	t.Cleanup(func() { s.stop() })
 	return s
-}
-
-func freePort(t testing.TB) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer l.Close()
-	_, port, err := net.SplitHostPort(l.Addr().String())
-	require.NoError(t, err)
-	return port
 }
 
 func (s *server) start(args ...string) {
@@ -134,7 +124,7 @@ func newCluster(t testing.TB) *scene {
 	s, ctx := &scene{TB: t}, t.Context()
 	var nodes []*redis.Client
 	for i := range 2 {
-		server, bus := newServer(t), freePort(t)
+		server, bus := newServer(t), servers.FreePort(t)
 		server.start("--cluster-enabled", "yes", "--cluster-port", bus, "--appendonly", "no")
 		node := redis.NewClient(&redis.Options{Addr: "127.0.0.1:" + server.port})
 		t.Cleanup(func() { node.Close() })

@@ -5,12 +5,10 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
-	"net"
 	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"testing"
 	"time"
 
@@ -125,10 +123,8 @@ func eachStore(t *testing.T, test func(*testing.T, shell, idemstore.Inspector)) 
 }
 
 func freeAddr(t *testing.T) (addr, port string) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer listener.Close()
-	return listener.Addr().String(), strconv.Itoa(listener.Addr().(*net.TCPAddr).Port)
+	port = servers.FreePort(t)
+	return "127.0.0.1:" + port, port
 }
 
 // startServer runs a program of the test's own on a free port, and returns its address. If another

@@ -11,6 +11,8 @@ import (
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/servers"
 )
 
 // server is a Redis of the test's own.
@@ -44,12 +46,7 @@ func startReplica(t *testing.T, addr, of string) *server {
 	return s
 }
 
-func freeAddr(t *testing.T) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer l.Close()
-	return l.Addr().String()
-}
+func freeAddr(t *testing.T) string { return "127.0.0.1:" + servers.FreePort(t) }
 
 // Three processes charge customers meanwhile, and are at full speed again two seconds after each outage.
 func TestNoOrderIsLostWhenRedisFails(t *testing.T) {

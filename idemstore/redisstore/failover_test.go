@@ -12,6 +12,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/servers"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -109,7 +110,7 @@ func startSentinel(t *testing.T) sentinelSetup {
 	direct := replica.connect(t, "")
 	eventually(t, func() bool { return direct.InfoMap(t.Context()).Item("Replication", "master_link_status") == "up" })
 
-	sentinel := &server{port: freePort(t), args: []string{"--sentinel"}, config: filepath.Join(t.TempDir(), "sentinel.conf")}
+	sentinel := &server{port: servers.FreePort(t), args: []string{"--sentinel"}, config: filepath.Join(t.TempDir(), "sentinel.conf")}
 	config := "sentinel monitor claims 127.0.0.1 " + master.port + " 1\n" +
 		"sentinel known-replica claims 127.0.0.1 " + replica.port + "\n" +
 		"sentinel down-after-milliseconds claims 3000\n" +

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"os/exec"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -34,7 +33,7 @@ func startServer(t testing.TB, args ...string) *server {
 	if _, err := exec.LookPath("redis-server"); err != nil {
 		servers.Missing(t, "redis-server", "PATH", "PATH", err)
 	}
-	s := &server{port: freePort(t), args: args}
+	s := &server{port: servers.FreePort(t), args: args}
 	s.start(t)
 	t.Cleanup(s.kill)
 	return s
@@ -43,19 +42,6 @@ func startServer(t testing.TB, args ...string) *server {
 // startMasterWithoutSync starts a server whose replicas never synchronize, and so keep their data.
 func startMasterWithoutSync(t testing.TB) *server {
 	return startServer(t, "--rename-command", "PSYNC", "", "--rename-command", "SYNC", "")
-}
-
-// freePort returns a port whose successor by 10,000, which a cluster uses, is valid too.
-func freePort(t testing.TB) string {
-	for {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		port := l.Addr().(*net.TCPAddr).Port
-		require.NoError(t, l.Close())
-		if port < 55_000 {
-			return strconv.Itoa(port)
-		}
-	}
 }
 
 func (s *server) start(t testing.TB) {

@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem/internal/servers"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -53,11 +54,8 @@ func portOf(addr string) string {
 }
 
 func startNode(t *testing.T, role string, args ...string) *node {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	n := &node{t: t, addr: listener.Addr().String()}
+	n := &node{t: t, addr: "127.0.0.1:" + servers.FreePort(t)}
 	n.proxy = testproxy.New(t, n.addr)
-	require.NoError(t, listener.Close())
 	dir, err := os.MkdirTemp("", "idem-failover-") // the server's user can't enter a t.TempDir
 	require.NoError(t, err)
 
