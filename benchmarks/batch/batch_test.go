@@ -148,12 +148,7 @@ func (s *system) drainByHand(n int) drained {
 		elapsed time.Duration
 	)
 	left.Store(int64(n))
-	for range concurrency {
-		channel, err := conn.Channel()
-		require.NoError(s.b, err)
-		require.NoError(s.b, channel.Qos(2*size, 0, false))
-		messages, err := channel.Consume(s.name, "", false, false, false, false, nil)
-		require.NoError(s.b, err)
+	for _, messages := range s.subscribe(conn) {
 		loops.Go(func() {
 			for batch := takeBatch(messages); len(batch) > 0; batch = takeBatch(messages) {
 				if err := errors.Join(s.commitByHand(batch), batch[len(batch)-1].Ack(true)); err != nil {
@@ -169,6 +164,19 @@ func (s *system) drainByHand(n int) drained {
 	loops.Wait()
 	s.expect(n)
 	return drained{messages: n, elapsed: elapsed}
+}
+
+// subscribe returns a consumer for each loop. All exist before one can finish the backlog.
+func (s *system) subscribe(conn *amqp.Connection) (consumers []<-chan amqp.Delivery) {
+	for range concurrency {
+		channel, err := conn.Channel()
+		require.NoError(s.b, err)
+		require.NoError(s.b, channel.Qos(2*size, 0, false))
+		messages, err := channel.Consume(s.name, "", false, false, false, false, nil)
+		require.NoError(s.b, err)
+		consumers = append(consumers, messages)
+	}
+	return consumers
 }
 
 // takeBatch waits for a message, and then for more until the batch is full or 50 ms are over.
