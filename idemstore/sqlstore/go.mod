@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261225191805-927f506cec71
+require github.com/idem-go/idem v0.0.0-20261225195636-f8d57ecc9e3f
