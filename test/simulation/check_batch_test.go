@@ -22,17 +22,15 @@ func (r *run) checkMayJoin(size int) {
 	}
 }
 
-// checkBatchContext checks that ctx ends with the first of the runs' own, and reports whether it may
-// have ended.
-func checkBatchContext(ctx context.Context, runs []*run) (mayHaveEnded bool) {
+// checkBatchContext checks that ctx ends with the first of the runs' own, and returns when it may end.
+func checkBatchContext(ctx context.Context, runs []*run) moment {
 	earliest, due := never, never
 	for _, r := range runs {
 		e, d := r.contextBounds()
 		earliest, due = min(earliest, e), min(due, d)
 	}
-	d := runs[0].delivery
-	d.checkContextBounds(ctx, earliest, due)
-	return d.reached(earliest)
+	runs[0].delivery.checkContextBounds(ctx, earliest, due)
+	return earliest
 }
 
 // checkBatchResult returns the result of r, for which Batch has returned err. A message has either

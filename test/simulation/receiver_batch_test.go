@@ -61,7 +61,7 @@ func (p *process) handleBatch(ctx context.Context, batch []adaptedDelivery) erro
 		}
 	}()
 	interrupted := p.workOn(ctx, runs) != nil || p.dead
-	mayHaveEnded := checkBatchContext(ctx, runs)
+	earliestEnd := checkBatchContext(ctx, runs)
 	results := make([]result, len(runs))
 	for i, r := range runs {
 		if results[i] = r.step.result; interrupted {
@@ -73,14 +73,14 @@ func (p *process) handleBatch(ctx context.Context, batch []adaptedDelivery) erro
 		return results[i].signal()
 	}
 	for i, r := range runs {
-		r.own, r.excused = r.delivery.takeEffect(results[i]), mayHaveEnded && len(runs) > 1
+		r.own = r.delivery.takeEffect(results[i]) // which takes time if it calls the broker
 	}
 	if len(runs) == 1 {
 		return runs[0].own.signal()
 	}
 	errs := make(idem.BatchErrors, len(runs))
 	for i, r := range runs {
-		errs[i] = r.own.signal()
+		errs[i], r.excused = r.own.signal(), p.reached(earliestEnd)
 	}
 	return errs
 }
