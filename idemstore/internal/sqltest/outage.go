@@ -128,7 +128,13 @@ func (s *Subject) demote(t *testing.T) {
 
 func (s *Subject) checkReadOnlyConnectionsAreDiscarded(t *testing.T) {
 	s.demote(t)
-	_, err := s.Store.Claim(t.Context(), idemstore.Claim{ID: idemstore.NewID("k")}, time.Hour)
+	claim := idemstore.Claim{ID: idemstore.NewID("k")}
+	_, err := s.Store.Claim(t.Context(), claim, time.Hour)
+	if err != nil {
+		// A call tries each idle connection, so it can miss the one that the deletion of expired claims
+		// has borrowed. Two calls that discard only one each still fail.
+		_, err = s.Store.Claim(t.Context(), claim, time.Hour)
+	}
 	wantError(t, err, nil)
 	for i, id := range []string{"m", ""} {
 		s.demote(t)
