@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261225195636-f8d57ecc9e3f
+require github.com/idem-go/idem v0.0.0-20261225202041-45ab3fba3c71
