@@ -52,7 +52,7 @@ func TestAFailedMessageThatIsGivenBackComesAfterAWhile(t *testing.T) {
 	start := time.Now()
 	require.NoError(t, d.Requeue(t.Context(), errHandler))
 	s.next(src, "a")
-	require.GreaterOrEqual(t, time.Since(start), short)
+	require.GreaterOrEqual(t, time.Since(start), short*9/10, "Redis times it, by a coarser clock than ours")
 }
 
 // Otherwise each deployment would delay what failed during an outage.
