@@ -55,11 +55,3 @@ func (c *batchClaims) queue(b *pgx.Batch, firstBatch string) {
 		})
 	}
 }
-
-// checkDuplicates takes a round trip only if the batch has any.
-func (c *batchClaims) checkDuplicates(ctx context.Context, t *transaction) error {
-	return sqlcommon.CheckDuplicates(c.consumer, c.messages, c.First, func(ids []idemstore.ID) (unfinished int, err error) {
-		err = t.conn.QueryRow(ctx, t.store.sql.countUnfinished, sqlcommon.JoinIDs(ids)).Scan(&unfinished)
-		return unfinished, t.store.wrapError("begin", err)
-	})
-}

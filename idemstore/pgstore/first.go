@@ -20,7 +20,8 @@ import (
 //
 // Commit tx together with the message's work: both are there, or neither is. If First
 // reports false, the message was handled before, and there is nothing left to do but to
-// acknowledge it. A message without an ID is always new.
+// acknowledge it. A message without an ID is always new. One whose claim is unfinished, as
+// [idemstore.ClaimFirst] can leave it, is neither new nor handled: the error is [idemstore.ErrRunning].
 //
 // This is the inbox pattern, for a transaction of your own. ctx doesn't know of tx, so [DB] and
 // [AfterCommit] are outside of it: DB returns the pool, whose writes commit alone, and AfterCommit
@@ -36,12 +37,16 @@ func (s *Store) First(ctx context.Context, tx pgx.Tx, consumer string, id idem.I
 	claim, none := idemstore.MessageID(consumer, id), []byte{}
 	tag, err := tx.Exec(ctx, s.sql.first, claim[:], none, none, true, nil, s.window)
 	s.sweeper.Wrote(1)
-	return tag.RowsAffected() == 1, s.wrapError("first", err)
+	if err != nil {
+		return false, s.wrapError("first", err)
+	}
+	first := tag.RowsAffected() == 1
+	return first, s.wrapError("first", s.checkDuplicates(ctx, tx, consumer, []idem.Identity{id}, []bool{first}))
 }
 
-// FirstBatch is [Store.First] for many messages, in one round trip for each 10,000. It reports for
-// each of ids whether it is new. An ID that occurs twice is new only the first time. After an
-// error, roll tx back.
+// FirstBatch is [Store.First] for many messages, in one round trip for each 10,000, and a second if
+// there are duplicates. It reports for each of ids whether it is new. An ID that occurs twice is new
+// only the first time. After an error, roll tx back.
 //
 // Transactions with overlapping batches wait for one another. They don't deadlock if each calls
 // FirstBatch once, before its other writes.
@@ -55,7 +60,21 @@ func (s *Store) FirstBatch(ctx context.Context, tx pgx.Tx, consumer string, ids 
 		return sqlcommon.SplitIDs(written), err
 	})
 	s.sweeper.Wrote(len(ids))
-	return first, s.wrapError("first", err)
+	if err == nil {
+		err = s.checkDuplicates(ctx, tx, consumer, ids, first)
+	}
+	if err != nil {
+		return nil, s.wrapError("first", err)
+	}
+	return first, nil
+}
+
+// checkDuplicates takes a round trip only if there are any.
+func (s *Store) checkDuplicates(ctx context.Context, db DBTX, consumer string, messages []idem.Identity, first []bool) error {
+	return sqlcommon.CheckDuplicates(consumer, messages, first, func(ids []idemstore.ID) (unfinished int, err error) {
+		err = db.QueryRow(ctx, s.sql.countUnfinished, sqlcommon.JoinIDs(ids)).Scan(&unfinished)
+		return unfinished, err
+	})
 }
 
 func (s *Store) checkWindow() error {

@@ -101,7 +101,7 @@ func (t *transaction) begin(ctx context.Context, keep time.Duration, batch *batc
 		if err = cmp.Or(refused, err); err != nil || batch == nil {
 			return err
 		}
-		return batch.checkDuplicates(ctx, t)
+		return t.store.wrapError("begin", t.store.checkDuplicates(ctx, t.conn, batch.consumer, batch.messages, batch.First))
 	})
 	if err != nil {
 		return err

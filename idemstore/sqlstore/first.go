@@ -21,7 +21,8 @@ import (
 // Commit tx together with the message's work: both are there, or neither is. If First
 // reports false, the message was handled before, and there is nothing left to do but to
 // acknowledge it. After an error, such as a deadlock, roll back and have the message
-// delivered again. A message without an ID is always new.
+// delivered again. A message without an ID is always new. One whose claim is unfinished, as
+// [idemstore.ClaimFirst] can leave it, is neither new nor handled: the error is [idemstore.ErrRunning].
 //
 // This is the inbox pattern, for a transaction of your own; [Tx] says what counts as one. ctx
 // doesn't know of tx, so [DB] and [AfterCommit] are outside of it: DB returns the pool, whose writes
@@ -39,12 +40,15 @@ func (s *Store) First(ctx context.Context, tx Tx, consumer string, id idem.Ident
 	v["token"], v["fingerprint"] = []byte{}, []byte{}
 	first, err := s.exec(ctx, tx, s.sql.first, v)
 	s.sweeper.Wrote(1)
+	if err == nil {
+		err = s.checkDuplicates(ctx, tx, consumer, []idem.Identity{id}, []bool{first})
+	}
 	return first, s.wrapError("first", err)
 }
 
-// FirstBatch is [Store.First] for many messages, in one statement for each 10,000; MySQL needs a
-// second if there are duplicates. It reports for each of ids whether it is new. An ID that occurs
-// twice is new only the first time. After an error, roll tx back.
+// FirstBatch is [Store.First] for many messages, in one statement for each 10,000. Duplicates take
+// one more, and on MySQL two. It reports for each of ids whether it is new. An ID that occurs twice
+// is new only the first time. After an error, roll tx back.
 //
 // Transactions with overlapping batches wait for one another. They don't deadlock if each calls
 // FirstBatch once, before its other writes, except on MySQL: retry the transaction there.
@@ -60,7 +64,22 @@ func (s *Store) firstBatch(ctx context.Context, tx Tx, consumer string, ids []id
 		return s.dialect.recordBatch(s, ctx, tx, claims, keep)
 	})
 	s.sweeper.Wrote(len(ids))
-	return first, s.wrapError("first", err)
+	if err == nil {
+		err = s.checkDuplicates(ctx, tx, consumer, ids, first)
+	}
+	if err != nil {
+		return nil, s.wrapError("first", err)
+	}
+	return first, nil
+}
+
+// checkDuplicates takes a round trip only if there are any.
+func (s *Store) checkDuplicates(ctx context.Context, tx Tx, consumer string, messages []idem.Identity, first []bool) error {
+	return sqlcommon.CheckDuplicates(consumer, messages, first, func(ids []idemstore.ID) (unfinished int, err error) {
+		query := s.sql.countUnfinished
+		err = scanRow(ctx, tx, query.text, query.args(values{"ids": s.dialect.encodeIDs(ids)}), &unfinished)
+		return unfinished, err
+	})
 }
 
 func (s *Store) checkFirst(ctx context.Context, tx Tx) error {

@@ -115,26 +115,13 @@ func (r *inTx) RunBatch(ctx context.Context, consumer string, messages []idem.Id
 		keep:  sqlcommon.BatchClaimKeep,
 		claimBatch: func(ctx context.Context, t *transaction) (err error) {
 			first, err = send(ctx, t, func(ctx context.Context, tx Tx) ([]bool, error) {
-				return r.claimMessages(ctx, tx, consumer, messages, keep)
+				return r.firstBatch(ctx, tx, consumer, messages, keep)
 			})
 			return err
 		},
 		work: func(ctx context.Context) ([]byte, error) { return nil, work(ctx, first) },
 	})
 	return err
-}
-
-// claimMessages reports for each message whether it is new. The others were handled before.
-func (r *inTx) claimMessages(ctx context.Context, tx Tx, consumer string, messages []idem.Identity, keep time.Duration) ([]bool, error) {
-	first, err := r.firstBatch(ctx, tx, consumer, messages, keep)
-	if err != nil {
-		return nil, err
-	}
-	return first, sqlcommon.CheckDuplicates(consumer, messages, first, func(ids []idemstore.ID) (unfinished int, err error) {
-		query := r.sql.countUnfinished
-		err = scanRow(ctx, tx, query.text, query.args(values{"ids": r.dialect.encodeIDs(ids)}), &unfinished)
-		return unfinished, r.wrapError("claim", err)
-	})
 }
 
 func (r *inTx) checkRun(ctx context.Context, keep time.Duration) error {

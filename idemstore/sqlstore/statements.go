@@ -13,8 +13,8 @@ import (
 // statements are those of a Store. An expired claim counts as absent: the next one takes its row.
 type statements struct {
 	claim, renew, complete, release, forget, lookup, sweep, columns statement
-	begin, finish, countUnfinished                                  statement // of InTx
-	first, firstBatch                                               statement
+	begin, finish                                                   statement // of InTx
+	first, firstBatch, countUnfinished                              statement
 }
 
 func (s *Store) compileAll() statements {

@@ -74,6 +74,26 @@ func (s *Subject) checkBatch(t *testing.T) {
 	want(t, "time left", rec.Left.Round(10*time.Minute), Window)
 }
 
+// Inbox under ClaimFirst commits its claim before the work, and leaves it behind if its process dies.
+func (s *Subject) checkUnfinishedClaim(t *testing.T) {
+	ids := []idem.Identity{idem.ID("new"), idem.ID("unfinished")}
+	claim := idemstore.Claim{ID: idemstore.MessageID("billing", ids[1]), Token: idemstore.NewToken()}
+	_, err := s.Store.Claim(t.Context(), claim, time.Hour)
+	wantError(t, err, nil)
+
+	wantError(t, s.run(t.Context(), "", func(ctx context.Context) error {
+		_, err := s.First(ctx, ids[1])
+		return err
+	}), idemstore.ErrRunning)
+	_, err = s.batch(t.Context(), ids, nil)
+	wantError(t, err, idemstore.ErrRunning)
+
+	s.expireAll(t)
+	first, err := s.batch(t.Context(), ids, nil)
+	wantError(t, err, nil)
+	want(t, "new after the lease", fmt.Sprint(first), "[true true]")
+}
+
 // checkLargeBatch has more ids than one statement takes.
 func (s *Subject) checkLargeBatch(t *testing.T) {
 	_, err := s.batch(t.Context(), numbered(0, 100), nil)

@@ -51,6 +51,7 @@ func Run(t *testing.T, open func(*testing.T) *Subject) {
 		"Outage":             (*Subject).checkOutage,
 		"UnusedTransaction":  (*Subject).checkUnusedTransaction,
 		"Batch":              (*Subject).checkBatch,
+		"UnfinishedClaim":    (*Subject).checkUnfinishedClaim,
 		"LargeBatch":         (*Subject).checkLargeBatch,
 		"OverlappingBatches": (*Subject).checkOverlappingBatches,
 		"Sweep":              (*Subject).checkSweep,
