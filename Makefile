@@ -60,12 +60,13 @@ services: ## find or start the servers that tests need
 # SOAK is how long each chaos test lasts: make soak SOAK=10m
 SOAK ?= 10m
 
-soak-packages = $(sort $(dir $(shell grep -rl --include='*_test.go' --exclude-dir=.tools '^func Test[A-Za-z0-9_]*Soak' .)))
+# packages-with lists the packages that have such a function. Linking the others takes minutes.
+packages-with = $(sort $(dir $(shell grep -rl --include='*_test.go' --exclude-dir=.tools '^func $(1)' .)))
 
 .PHONY: soak
 soak: services ## chaos tests: cut connections, killed processes, restarted servers; needs micromamba
 	home=$${IDEM_RABBITMQ4_HOME:-$$(scripts/servers home rabbitmq4)} && IDEM_RABBITMQ4_HOME=$$home IDEM_SOAK=$(SOAK) \
-		go test -tags soak -p 2 -parallel 8 -count=1 -timeout 60m -run Soak $(TESTFLAGS) $(or $(PACKAGES),$(soak-packages))
+		go test -tags soak -p 2 -parallel 8 -count=1 -timeout 60m -run Soak $(TESTFLAGS) $(or $(PACKAGES),$(call packages-with,Test[A-Za-z0-9_]*Soak))
 
 # make mutants LISTS='. idemhttp' RULES=replay
 .PHONY: mutants
@@ -169,7 +170,7 @@ bench-short: $(bench-services) ## try make bench with tiny runs; changes no file
 
 .PHONY: bench-smoke
 bench-smoke: ## run every benchmark for a moment
-	go test -run '^$$' -bench . -benchtime 10x -short work
+	go test -run '^$$' -bench . -benchtime 10x -short $(call packages-with,Benchmark)
 
 ## Tools
 
