@@ -10,8 +10,16 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
-// closeTimeout bounds each wait for the broker while a connection is being closed.
-const closeTimeout = 5 * time.Second
+const (
+	// closeTimeout bounds each wait for the broker while a connection is being closed.
+	closeTimeout = 5 * time.Second
+
+	// countTimeout is a little less than the 250 ms for which RabbitMQ waits for the counts of a
+	// quorum queue. After that it reports no messages and no consumers, and no error.
+	countTimeout = 240 * time.Millisecond
+	// countAttempts is a bound, since on a slow network each true 0 comes late too.
+	countAttempts = 12
+)
 
 // dialer is the user's function that opens a connection.
 type dialer func() (*amqp.Connection, error)
@@ -64,6 +72,29 @@ func inspectQueue(conn *amqp.Connection, name string) (amqp.Queue, error) {
 	}
 	defer ch.Close()
 	return ch.QueueDeclarePassive(name, true, false, false, false, nil)
+}
+
+// countMessages returns how many messages of a queue are ready for delivery.
+func countMessages(conn *amqp.Connection, name string) (int, error) {
+	ch, err := conn.Channel()
+	if err != nil {
+		return 0, err
+	}
+	defer ch.Close()
+	state, err := awaitCounts(ch, name)
+	return state.Messages, err
+}
+
+// awaitCounts returns the state of a queue. It asks again if the broker may have given up on it.
+func awaitCounts(ch *amqp.Channel, name string) (state amqp.Queue, err error) {
+	for range countAttempts {
+		asked := time.Now()
+		state, err = ch.QueueDeclarePassive(name, true, false, false, false, nil)
+		if err != nil || state.Messages > 0 || state.Consumers > 0 || time.Since(asked) < countTimeout {
+			break
+		}
+	}
+	return state, err
 }
 
 // replyCode returns the code with which the broker has refused something, or 0 if err doesn't

@@ -50,12 +50,11 @@ func (q *DeadLetters) openScan(ctx context.Context, filter idemdlq.Filter) (*sca
 	return s, nil
 }
 
-func (s *scan) open() error {
-	state, err := inspectQueue(s.conn, s.queue.from)
+func (s *scan) open() (err error) {
+	s.left, err = countMessages(s.conn, s.queue.from)
 	if err != nil {
 		return err
 	}
-	s.left = state.Messages
 	s.channel, err = s.conn.Channel()
 	return err
 }
@@ -160,10 +159,10 @@ func (s *scan) requeueInOrder() {
 	if len(tags) == 0 {
 		return
 	}
-	before, err := inspectQueue(s.conn, s.queue.from)
+	before, err := countMessages(s.conn, s.queue.from)
 	for i := 0; i < len(tags) && err == nil; i++ {
 		err = s.channel.Nack(tags[i], false, true)
-		if pause := i%redriveBatch == 0 || i == len(tags)-1; pause && !s.awaitMessages(before.Messages+i+1) {
+		if pause := i%redriveBatch == 0 || i == len(tags)-1; pause && !s.awaitMessages(before+i+1) {
 			return
 		}
 	}

@@ -128,6 +128,27 @@ func TestARedriveThatIsCutAtTheDeliveryLimitPutsBackWhatItHasTaken(t *testing.T)
 	q.redrive(2)
 }
 
+func TestASlowQuorumQueueIsNotTakenForEmpty(t *testing.T) {
+	t.Parallel()
+	q := newDeclaredQueue(t)
+	q.send("", q.dead, withIDs("a", "b")...)
+	proxy, dial := proxied(t)
+	declareOK := append([]byte{0, 50, 0, 11, byte(len(q.dead))}, q.dead...)
+	var counts atomic.Int32
+	proxy.SetFilters(func() (requests, responses testproxy.Filter) {
+		return func(data []byte) ([]byte, bool) { return data, false }, func(data []byte) ([]byte, bool) {
+			if _, rest, found := bytes.Cut(data, declareOK); found && counts.Add(1) <= 2 {
+				time.Sleep(250 * time.Millisecond) // the broker waits for the queue, and gives up
+				clear(rest[:8])
+			}
+			return data, false
+		}
+	})
+	moved, err := Redrive(t.Context(), dial, q.dead, q.name)
+	require.NoError(t, err)
+	assert.Equal(t, 2, moved)
+}
+
 func TestACancelledRedriveMovesEachMessageOnce(t *testing.T) {
 	t.Parallel()
 	q := newDeclaredQueue(t)

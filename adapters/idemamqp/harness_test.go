@@ -100,11 +100,7 @@ func (q *queue) take(name string, n int) (msgs []amqp.Delivery) {
 // settled.
 func (q *queue) abandoned() {
 	q.Helper()
-	q.until("end of the consumer", func() bool {
-		state, err := q.QueueDeclarePassive(q.name, true, false, false, false, nil)
-		require.NoError(q, err)
-		return state.Consumers == 0
-	})
+	q.until("end of the consumer", func() bool { return q.state(q.name).Consumers == 0 })
 }
 
 // empty fails if a message is left when the queue has no consumer.
@@ -349,7 +345,7 @@ func withIDs(ids ...string) []amqp.Publishing {
 
 func (q *queue) state(name string) amqp.Queue {
 	q.Helper()
-	state, err := q.QueueDeclarePassive(name, true, false, false, false, nil)
+	state, err := awaitCounts(q.Channel, name)
 	require.NoError(q, err)
 	return state
 }

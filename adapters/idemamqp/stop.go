@@ -71,8 +71,8 @@ func (s *session) awaitRefill(settled int64) bool {
 	for start := time.Now(); time.Since(start) < refillTimeout; time.Sleep(refillInterval) {
 		empty := false
 		if mayInspect {
-			state, err := inspectQueue(s.conn, s.consumer.queue)
-			mayInspect, empty = err == nil, err == nil && state.Messages == 0
+			ready, err := countMessages(s.conn, s.consumer.queue)
+			mayInspect, empty = err == nil, err == nil && ready == 0
 		}
 		if full := s.received.Load()-settled >= int64(s.consumer.prefetch); full || empty {
 			return full
