@@ -137,6 +137,7 @@ func TestAGroupKeepsItsOrder(t *testing.T) {
 			q := newDeclaredQueue(t)
 			q.publish(ids(60)...)
 			q.restart(1, 40, WithDeclare())
+			q.holds(q.name, 60) // a quorum queue requeues after the channel's end, and could deliver the rest first
 			proxy, dial := proxied(t)
 			b, verify := q.inOrder(60, func(d *Delivery, run int) error {
 				if d.Msg().MessageId == "m000" && run == 1 {
