@@ -13,6 +13,7 @@ import (
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/internal/servers"
 	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -66,7 +67,10 @@ func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 	for order, n := range charges {
 		require.Equal(t, 1, n, order)
 	}
-	require.Equal(t, 3, count(t, ch, queue+".dead"), "both copies of order-7, and the order without an id")
+	// A quorum queue that is slow to respond counts as empty.
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		assert.Equal(c, 3, count(c, ch, queue+".dead"), "both copies of order-7, and the order without an id")
+	}, 30*time.Second, 20*time.Millisecond)
 
 	require.NoError(t, run(t.Context(), queue, []string{"redrive"}))
 	require.Zero(t, count(t, ch, queue+".dead"))
@@ -97,7 +101,7 @@ func runThree(t *testing.T, consume func(context.Context) error, done func() boo
 	}
 }
 
-func count(t *testing.T, ch *amqp.Channel, queue string) int {
+func count(t require.TestingT, ch *amqp.Channel, queue string) int {
 	q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 	require.NoError(t, err)
 	return q.Messages

@@ -88,7 +88,7 @@ func (r restricted) readOnlyRedrive() {
 		_, err := idemamqp.Redrive(r.Context(), r.dialAs("reader"), "readonly.dead", "readonly")
 		require.ErrorContains(r, err, "ACCESS_REFUSED")
 	}
-	assert.Equal(r, 30, r.count("readonly.dead"))
+	r.await("30 dead letters", func() bool { return r.count("readonly.dead") == 30 }) // a slow queue counts as empty
 }
 
 // leastPermissions follows the table in idemamqp's README.
