@@ -22,6 +22,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/servers"
 )
 
 // The test binary is the program itself if this is set.
@@ -61,6 +63,7 @@ func start(t *testing.T, args ...string) (cmd *exec.Cmd, addr string, err error)
 	process := cmd.Process
 	t.Cleanup(func() { _ = process.Kill() })
 	line, _ := bufio.NewReader(stderr).ReadString('\n')
+	go func() { _, _ = io.Copy(io.Discard, stderr) }() // a full pipe would block the program, and a collected one kill it
 	_, addr, found := strings.Cut(strings.TrimSpace(line), "listening at ")
 	if !found {
 		return nil, "", errors.New(line)
@@ -115,7 +118,8 @@ func TestSIGTERMDoesNotWaitForever(t *testing.T) {
 // file. Each payment must be there once.
 func TestKill(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "payments.db")
-	cmd, addr, err := start(t, "-db", file)
+	addr := "127.0.0.1:" + servers.FreePort(t) // that nobody takes between two processes
+	cmd, _, err := start(t, "-db", file, "-addr", addr)
 	require.NoError(t, err)
 	var clients sync.WaitGroup
 	var paid atomic.Int64
