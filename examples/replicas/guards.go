@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"log"
 	"time"
@@ -16,7 +17,7 @@ import (
 var guards = []string{"none", "memory", "Redis", "PostgreSQL"}
 
 // newGuard returns the guard of a consumer process. Before the process ends it calls done.
-func newGuard(ctx context.Context, name, consumer string) (guard idem.IdempotencyGuard, done func(), err error) {
+func newGuard(ctx context.Context, name, consumer string, lease time.Duration) (guard idem.IdempotencyGuard, done func(), err error) {
 	switch name {
 	case "none":
 		return nil, func() {}, nil
@@ -28,7 +29,7 @@ func newGuard(ctx context.Context, name, consumer string) (guard idem.Idempotenc
 	if err != nil {
 		return nil, nil, err
 	}
-	shared, err := idemstore.NewGuard(store, consumer, idemstore.WithLease(2*time.Second), idemstore.FailClosed())
+	shared, err := idemstore.NewGuard(store, consumer, idemstore.WithLease(cmp.Or(lease, 2*time.Second)), idemstore.FailClosed())
 	return shared, func() {
 		closing, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()

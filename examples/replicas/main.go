@@ -34,9 +34,10 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if len(os.Args) == 5 && os.Args[1] == "worker" {
-		charging, err := time.ParseDuration(os.Args[4])
+		var s scenario
+		_, err := fmt.Sscan(os.Args[4], &s.charging, &s.lease, &s.kills)
 		if err == nil {
-			err = work(ctx, os.Args[2], os.Args[3], charging)
+			err = work(ctx, os.Args[2], os.Args[3], s)
 		}
 		if err != nil {
 			log.Fatal(err)

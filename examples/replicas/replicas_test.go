@@ -29,15 +29,17 @@ func requireServers(t testing.TB, err error) {
 }
 
 func TestOnlySharedGuardsChargeEachCustomerOnce(t *testing.T) {
+	s := faulty
+	s.lease = 5 * time.Second // a process or a store that stalls for longer loses its claims
 	for _, guard := range guards {
 		t.Run(guard, func(t *testing.T) {
-			r, err := sell(t.Context(), guard, faulty)
+			r, err := sell(t.Context(), guard, s)
 			requireServers(t, err)
 			require.Zero(t, r.never)
 			if guard == "none" || guard == "memory" {
-				require.Greater(t, r.twice, r.killed)
+				require.Greater(t, r.twice, r.interrupted)
 			} else {
-				require.Equal(t, r.killed, r.twice, "only a process that dies while it charges can do it again")
+				require.Equal(t, r.interrupted, r.twice, "only a process that dies while it charges can do it again")
 			}
 		})
 	}

@@ -26,6 +26,7 @@ var errMissing = errors.New("a server is MISSING; run scripts/services up")
 type scenario struct {
 	orders      int
 	charging    time.Duration // how long it takes to charge a customer
+	lease       time.Duration // of a shared guard's claims; 0: two seconds
 	copyEvery   int           // every copyEvery-th order is sent twice; 0: none
 	cuts, kills int
 }
@@ -37,13 +38,14 @@ type result struct {
 	scenario
 	guard                string
 	twice, killed, never int
+	interrupted          int           // of twice: the process was killed before its Receiver was done with the order
 	took                 time.Duration // from the first charge to the last
 	cpu                  time.Duration
 }
 
 // sell publishes the orders and lets three processes charge the customers.
 func sell(ctx context.Context, guard string, s scenario) (*result, error) {
-	_, done, err := newGuard(ctx, guard, "test") // an error here is easier to read than one from each process
+	_, done, err := newGuard(ctx, guard, "test", s.lease) // an error here is easier to read than one from each process
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", errMissing, guard, err)
 	}
@@ -159,7 +161,7 @@ func (c *consumers) start(i int) error {
 	if err != nil {
 		return err
 	}
-	worker := exec.Command(program, "worker", c.ledger, c.guard, c.charging.String())
+	worker := exec.Command(program, "worker", c.ledger, c.guard, fmt.Sprintf("%d %d %d", c.charging, c.lease, c.kills))
 	worker.Env = append(os.Environ(), "REPLICAS_AMQP_URL="+c.url)
 	worker.Stderr = os.Stderr
 	c.processes[i] = worker
@@ -188,7 +190,7 @@ func (c *consumers) end(i int, signal os.Signal) {
 	c.cpu += worker.ProcessState.UserTime() + worker.ProcessState.SystemTime()
 }
 
-// count reads the ledger: a line for each charge, with the order, the process and the time.
+// count reads the ledger: a line for each step, with the order, the process and the time.
 func (r *result) count(ledger string, killed map[int]time.Time) error {
 	file, err := os.Open(ledger)
 	if err != nil {
@@ -196,18 +198,30 @@ func (r *result) count(ledger string, killed map[int]time.Time) error {
 	}
 	defer file.Close()
 	charges, cutShort := make(map[int]int), make(map[int]bool)
+	unfinished := make(map[int]int) // by order: the charges by killed processes that were their last step
 	var first, last int64
 	for lines := bufio.NewScanner(file); lines.Scan(); {
+		var step string
 		var order, pid int
 		var at int64
-		if _, err := fmt.Sscan(strings.TrimSpace(lines.Text()), &order, &pid, &at); err != nil {
+		if _, err := fmt.Sscan(strings.TrimSpace(lines.Text()), &step, &order, &pid, &at); err != nil {
 			return err
+		}
+		death, died := killed[pid]
+		if step == handled {
+			if died {
+				unfinished[order]--
+			}
+			continue
+		}
+		if died {
+			unfinished[order]++
 		}
 		charges[order]++
 		first, last = min(cmp.Or(first, at), at), max(last, at)
 		// The process died before the store knew that the customer was charged. With PostgreSQL on a
 		// busy machine that took up to 105 ms.
-		if death, ok := killed[pid]; ok && death.Sub(time.UnixMilli(at)) < 200*time.Millisecond {
+		if died && death.Sub(time.UnixMilli(at)) < 200*time.Millisecond {
 			cutShort[order] = true
 		}
 	}
@@ -216,6 +230,9 @@ func (r *result) count(ledger string, killed map[int]time.Time) error {
 			r.twice++
 			if cutShort[order] {
 				r.killed++
+			}
+			if unfinished[order] > 0 {
+				r.interrupted++
 			}
 		}
 	}

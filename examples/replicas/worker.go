@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemamqp"
 	amqp "github.com/rabbitmq/amqp091-go"
 )
@@ -16,12 +17,12 @@ import (
 // work is one consumer process. It takes a while to charge each customer. It reaches RabbitMQ through
 // the address in its environment, where connections can be cut, and writes each charge into a file
 // that all processes share.
-func work(ctx context.Context, queue, guardName string, charging time.Duration) error {
+func work(ctx context.Context, queue, guardName string, s scenario) error {
 	ledger, err := os.OpenFile(queue, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
-	guard, done, err := newGuard(ctx, guardName, queueName(queue))
+	guard, done, err := newGuard(ctx, guardName, queueName(queue), s.lease)
 	if err != nil {
 		return err
 	}
@@ -30,9 +31,16 @@ func work(ctx context.Context, queue, guardName string, charging time.Duration) 
 		Guard:  guard,
 		Logger: slog.New(slog.DiscardHandler), // the faults are on purpose
 		Handle: func(_ context.Context, d *idemamqp.Delivery) error {
-			time.Sleep(charging)
-			return charge(ledger, d.Msg().MessageId)
+			time.Sleep(s.charging)
+			return note(ledger, charged, d.Msg().MessageId)
 		},
+	}
+	if s.kills > 0 { // otherwise it would only add to the measured CPU time
+		receiver.Observe = func(_ context.Context, e idem.Event) {
+			if e.Result == idem.Handled {
+				_ = note(ledger, handled, e.ID) // the next charge would fail too
+			}
+		}
 	}
 	dial := func() (*amqp.Connection, error) { return amqp.Dial(os.Getenv("REPLICAS_AMQP_URL")) }
 	return idemamqp.Run(ctx, dial, queueName(queue), receiver, 16)
@@ -40,7 +48,13 @@ func work(ctx context.Context, queue, guardName string, charging time.Duration) 
 
 func queueName(ledger string) string { return ledger[strings.LastIndex(ledger, "/")+1:] }
 
-func charge(ledger io.Writer, order string) error {
-	_, err := fmt.Fprintln(ledger, order, os.Getpid(), time.Now().UnixMilli())
+// The steps of an order, in the ledger.
+const (
+	charged = "charged"
+	handled = "handled" // the guard knows of the charge
+)
+
+func note(ledger io.Writer, step, order string) error {
+	_, err := fmt.Fprintln(ledger, step, order, os.Getpid(), time.Now().UnixMilli())
 	return err
 }
