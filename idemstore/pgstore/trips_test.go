@@ -5,16 +5,27 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
 )
 
+// counted returns an app whose only round trips are those of its calls. It deletes no expired claims,
+// and its pool doesn't ping a connection that was idle for a second.
+func counted(t *testing.T) (*app, *pgtest.Proxy) {
+	proxy := pgtest.NewProxy(t, pgtest.Addr())
+	a := newApp(t, pgtest.MaxConns(1), proxy.Use(), func(cfg *pgxpool.Config) {
+		cfg.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
+	})
+	a.sweeper.Delete = func(context.Context) (int64, error) { return 0, nil }
+	return a, proxy
+}
+
 // TestRoundTrips counts on the wire.
 func TestRoundTrips(t *testing.T) {
-	proxy := pgtest.NewProxy(t, pgtest.Addr())
-	a := newApp(t, pgtest.MaxConns(1), proxy.Use())
+	a, proxy := counted(t)
 	trips := func(do func()) int {
 		do() // prepares the statements
 		before := proxy.RoundTrips()
@@ -40,8 +51,7 @@ func TestRoundTrips(t *testing.T) {
 }
 
 func TestAheadCostsNoRoundTrip(t *testing.T) {
-	proxy := pgtest.NewProxy(t, pgtest.Addr())
-	a := newApp(t, pgtest.MaxConns(1), proxy.Use())
+	a, proxy := counted(t)
 	type key struct{}
 	a.Runner = a.InTx(pgx.TxOptions{}, Ahead(func(ctx context.Context, b *pgx.Batch) {
 		b.Queue("SELECT 42").QueryRow(func(row pgx.Row) error { return row.Scan(ctx.Value(key{})) })
