@@ -42,11 +42,16 @@ func TestStore(t *testing.T) {
 	}
 }
 
+// withoutStatistics keeps the planner from learning that the table has only a page or two. It would
+// read all of it to find a row by its ctid, and SERIALIZABLE transactions would abort one another.
+const withoutStatistics = "ALTER TABLE idem_claims SET (autovacuum_enabled = false)"
+
 func TestInTx(t *testing.T) {
 	for name, way := range ways {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			a := newApp(t, way(t))
+			a.exec(withoutStatistics)
 			idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return a.Runner })
 		})
 	}
@@ -62,6 +67,7 @@ func TestClaimFirstOnPostgres(t *testing.T) {
 // for its claim by ID, it would read what others write, and some would be aborted.
 func TestSerializableClaimsDontMeet(t *testing.T) {
 	a := newApp(t)
+	a.exec(withoutStatistics)
 	r := a.InTx(pgx.TxOptions{IsoLevel: pgx.Serializable})
 	var wg sync.WaitGroup
 	for worker := range 8 {

@@ -168,6 +168,9 @@ func TestStricterIsolation(t *testing.T) {
 			db := openPostgresWith(t, func(c *pgx.ConnConfig) { c.RuntimeParams["default_transaction_isolation"] = level })
 			db.SetMaxOpenConns(16)
 			a := newAppOn(t, db, PostgreSQL)
+			// If the planner knew how small the table is, it would read all of it to find a row by its ctid,
+			// and SERIALIZABLE transactions would abort one another.
+			a.must("ALTER TABLE idem_claims SET (autovacuum_enabled = false)")
 			idemtest.TestStore(t, func(*testing.T) idemstore.Store { return a.Store })
 			idemtest.TestInspector(t, func(*testing.T) idemstore.Inspector { return a.Store })
 			idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return a.Runner })
