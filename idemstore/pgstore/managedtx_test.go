@@ -109,6 +109,9 @@ func TestCallIsUnderWay(t *testing.T) {
 	})
 	require.ErrorIs(t, err, errInUse)
 	assert.Error(t, <-strayed)
+	require.Eventually(t, func() bool {
+		return a.count("pg_stat_activity WHERE query LIKE '%' || $1 || '%'", "pg_sleep(60), '"+a.schema) == 0
+	}, 20*time.Second, time.Millisecond, "the session ends, and its claim with it")
 	a.first("k", a.pay)
 	assert.Equal(t, 1, a.payments())
 }

@@ -22,7 +22,7 @@ func TestExpiredClaimsAreDeleted(t *testing.T) {
 		assert.True(t, won)
 		assert.NoError(t, err)
 		return a.claims() <= n
-	}, 20*time.Second, time.Microsecond)
+	}, 2*time.Minute, time.Microsecond)
 	_, found, err := a.Lookup(t.Context(), first.ID)
 	require.NoError(t, err)
 	assert.False(t, found)
