@@ -1,6 +1,7 @@
 package sqltest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -96,7 +97,8 @@ func (s *Subject) checkOutage(t *testing.T) {
 	err = s.run(t.Context(), "slow", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
 		defer cancel()
-		return s.Exec(ctx, map[string]string{"PostgreSQL": "SELECT pg_sleep(1)", "MySQL": "SELECT SLEEP(1)"}[s.Dialect])
+		sleep := map[string]string{"PostgreSQL": "SELECT pg_sleep(1)", "MySQL": "SELECT SLEEP(1)"}[s.Dialect]
+		return cmp.Or(s.Exec(ctx, sleep), ctx.Err()) // the statement succeeds if its cancellation overtakes it
 	})
 	want(t, "the work's own deadline is an outage", errors.Is(err, idemstore.ErrUnavailable), false)
 	for key, outage := range map[string]func(){"": s.Proxy.Cut, "cut": s.Proxy.Cut, "down": s.Proxy.Refuse} {
