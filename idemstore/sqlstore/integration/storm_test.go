@@ -62,6 +62,7 @@ func storm(t *testing.T, a *app, victims string, lasts time.Duration) {
 		kills += a.kill(victims)
 	}
 	callers.Wait()
+	a.db.SetMaxIdleConns(0) // some of them were killed
 	var payments, different int
 	require.NoError(t, a.db.QueryRowContext(t.Context(), "SELECT count(*), count(DISTINCT note) FROM payments").Scan(&payments, &different))
 	t.Logf("%d runs, %d payments, %d callers told, %d sessions killed", runs.Load(), payments, told.Load(), kills)
