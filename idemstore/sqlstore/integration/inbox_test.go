@@ -71,7 +71,7 @@ func TestQuerySlowerThanTheReadTimeoutIsRejected(t *testing.T) {
 	db, runs := closed(t, sql.OpenDB(connector)), 0
 	handle := idemstore.Inbox(New(db, MySQL).InSQLTx(nil), "billing", func(ctx context.Context, _ *inboxtest.Delivery) error {
 		runs++
-		return execScript(ctx, DB(ctx, db), "SELECT sleep(2)")
+		return execScript(ctx, DB(ctx, db), "SELECT sleep(5)")
 	})
 	require.Equal(t, "rejected", inboxtest.Receive(handle, "", nil))
 	require.Equal(t, 3, runs)

@@ -92,7 +92,9 @@ func TestOutboxFetchesTheMostRunsAtOnce(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, d database) {
 		db := d.open(t)
-		outbox, focus := migratedOutbox(t, db, d.dialect), &idemoutbox.Focus{Depth: 100}
+		// Under the race detector, SQLite computes for seconds to fetch them.
+		outbox, focus := New(db, d.dialect, WithCallTimeout(3*time.Minute)).Outbox(t.Name()), &idemoutbox.Focus{Depth: 100}
+		require.NoError(t, outbox.Migrate(t.Context()))
 		var msgs []idemoutbox.Message
 		for i := range 249 {
 			focus.Keys = append(focus.Keys, fmt.Sprint(i))

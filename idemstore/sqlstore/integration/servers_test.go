@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
@@ -92,12 +93,19 @@ func openMySQL(t testing.TB, change func(*mysql.Config)) *sql.DB {
 }
 
 func openSQLite(t *testing.T) *sql.DB {
-	return openFile(t, filepath.Join(t.TempDir(), "test.db"), url.Values{"_busy_timeout": {"10000"}, "_journal_mode": {"wal"}})
+	return openFile(t, filepath.Join(t.TempDir(), "test.db"), url.Values{"_busy_timeout": {"30000"}, "_journal_mode": {"wal"}})
 }
 
 func openFile(t testing.TB, path string, params url.Values) *sql.DB {
 	db, err := sql.Open("sqlite", "file:"+path+"?"+params.Encode())
 	require.NoError(t, err)
+	// Close doesn't wait for a deletion of expired claims, which could create files in a folder that is
+	// being removed.
+	t.Cleanup(func() {
+		for end := time.Now().Add(10 * time.Second); db.Stats().OpenConnections > 0 && time.Now().Before(end); {
+			time.Sleep(time.Millisecond)
+		}
+	})
 	return closed(t, db)
 }
 

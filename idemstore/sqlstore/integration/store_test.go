@@ -153,7 +153,7 @@ func TestCopiesAtOnce(t *testing.T) {
 
 // TestSQLiteWithoutWAL has readers and writers lock each other out.
 func TestSQLiteWithoutWAL(t *testing.T) {
-	db := openFile(t, filepath.Join(t.TempDir(), "test.db"), url.Values{"_busy_timeout": {"10000"}, "_txlock": {"immediate"}})
+	db := openFile(t, filepath.Join(t.TempDir(), "test.db"), url.Values{"_busy_timeout": {"30000"}, "_txlock": {"immediate"}})
 	a := newAppOn(t, db, SQLite)
 	idemtest.TestStore(t, func(*testing.T) idemstore.Store { return a.Store })
 	idemtest.TestInspector(t, func(*testing.T) idemstore.Inspector { return a.Store })
