@@ -29,14 +29,15 @@ type runnerCheck struct {
 type runnerTest struct {
 	testing.TB
 	idemstore.Runner
-	ctx   context.Context
-	later time.Duration
+	ctx     context.Context
+	later   time.Duration
+	overlap time.Duration // how long work waits for other work, which may be waiting for it
 }
 
 func newRunnerTest(t testing.TB, r idemstore.Runner) *runnerTest {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
-	return &runnerTest{TB: t, Runner: r, ctx: ctx, later: later}
+	return &runnerTest{TB: t, Runner: r, ctx: ctx, later: later, overlap: short}
 }
 
 // work is what a Runner calls.

@@ -73,7 +73,7 @@ var runnerChecks = []runnerCheck{
 			}()
 			select {
 			case <-other:
-			case <-time.After(short): // it may wait for the only connection, or the only writer
+			case <-time.After(r.overlap): // it may wait for the only connection, or the only writer
 			}
 			return nil, nil
 		})

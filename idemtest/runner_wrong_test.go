@@ -152,7 +152,7 @@ func TestEveryWrongRunnerFails(t *testing.T) {
 				if check.name == tt.check {
 					noticed := fails(t, func(t testing.TB) {
 						r := newRunnerTest(t, runner)
-						r.later = 100 * time.Millisecond
+						r.later, r.overlap = 100*time.Millisecond, later
 						check.run(r)
 					})
 					assert.True(t, noticed, "%q doesn't notice", check.name)
