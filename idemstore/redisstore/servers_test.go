@@ -102,19 +102,27 @@ func TestANodeThatHangsDoesNotDelayOthers(t *testing.T) {
 	nodes, client := startCluster(t)
 	require.NoError(t, nodes[0].cmd.Process.Signal(syscall.SIGSTOP))
 	s := New(client)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), beforeTimeouts)
 	defer cancel()
-	var callers sync.WaitGroup
+	var working, hanging sync.WaitGroup
 	var won atomic.Int64
 	for range 300 {
+		c, callers := newClaim(), &working
+		master, err := client.MasterForKey(t.Context(), key(c.ID))
+		require.NoError(t, err)
+		if master.Options().Addr == nodes[0].addr() {
+			callers = &hanging
+		}
 		callers.Go(func() {
-			if ok, _ := s.Claim(ctx, newClaim(), time.Minute); ok {
+			if ok, _ := s.Claim(ctx, c, time.Minute); ok {
 				won.Add(1)
 			}
 		})
 	}
-	callers.Wait()
-	require.InDelta(t, 200, won.Load(), 60, "claims on the two nodes that work")
+	working.Wait()
+	assert.InDelta(t, 200, won.Load(), 60, "claims on the two nodes that work")
+	require.NoError(t, nodes[0].cmd.Process.Signal(syscall.SIGCONT))
+	hanging.Wait()
 }
 
 func TestEachCallEndsAtItsOwnDeadline(t *testing.T) {
@@ -137,7 +145,7 @@ func TestEachCallEndsAtItsOwnDeadline(t *testing.T) {
 		long.Go(func() { assert.NoError(t, claim(10*time.Second)) })
 	}
 	short.Wait()
-	require.Less(t, time.Since(start), 400*time.Millisecond)
+	require.Less(t, time.Since(start), beforeTimeouts)
 	require.NoError(t, server.cmd.Process.Signal(syscall.SIGCONT))
 	long.Wait()
 }
@@ -196,9 +204,9 @@ func TestTroubleWithRedis(t *testing.T) {
 				during := handledIn(3*time.Second, open, closed)
 				assert.Greater(t, during[0], before[0], "without FailClosed it goes on")
 			})
-			time.Sleep(2 * time.Second) // as long as it may take
+			letRun(2 * time.Second) // as long as it may take
 			assert.Greater(t, handledIn(time.Second, open)[0], before[0]/2)
-			time.Sleep(time.Second) // FailClosed may take longer
+			letRun(time.Second) // FailClosed may take longer
 			assert.Greater(t, handledIn(time.Second, closed)[0], before[1]/2)
 			open.stop()
 			closed.stop()
@@ -225,13 +233,21 @@ type consumer struct {
 	stop    func()
 }
 
+// letRun sleeps for d in steps, so that it doesn't count the time in which the process stands still.
+func letRun(d time.Duration) {
+	const step = 50 * time.Millisecond
+	for range d / step {
+		time.Sleep(step)
+	}
+}
+
 // handledIn returns how many messages each consumer handles in that time.
 func handledIn(d time.Duration, consumers ...*consumer) []int64 {
 	counts := make([]int64, len(consumers))
 	for i, c := range consumers {
 		counts[i] = -c.handled.Load()
 	}
-	time.Sleep(d)
+	letRun(d)
 	for i, c := range consumers {
 		counts[i] += c.handled.Load()
 	}

@@ -21,6 +21,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// beforeTimeouts is short of the 5 s after which the client, or a call without a deadline, gives up.
+const beforeTimeouts = 4 * time.Second
+
 func connect(t testing.TB) *redis.Client {
 	url := os.Getenv("IDEM_REDIS_URL")
 	if url == "" {
@@ -76,12 +79,13 @@ func TestMemoryOfAClaim(t *testing.T) {
 }
 
 func TestACallEndsAtItsDeadline(t *testing.T) {
+	s := New(connect(t))
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	start := time.Now()
-	_, err := New(connect(t)).do(ctx, "wait", "BLPOP", "idem:nothing", 2)
+	_, err := s.do(ctx, "wait", "BLPOP", "idem:nothing", 20)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.Less(t, time.Since(start), time.Second)
+	require.Less(t, time.Since(start), beforeTimeouts)
 }
 
 // A caller that hangs up, such as an HTTP client, must not make others fail: a guard that can't
