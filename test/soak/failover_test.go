@@ -62,14 +62,18 @@ func TestSoakRabbitMQCluster(t *testing.T) {
 		killed := time.Now()
 		f.awaitProgress()
 		t.Logf("%v after the kill of %s, messages flow again", time.Since(killed).Round(time.Second), leader.name)
+		// Also the last time: the queue keeps the messages of a consumer that was stopping on that node
+		// until the node is back.
+		f.start(leader)
 		if time.Now().After(end) {
 			break
 		}
-		f.start(leader)
 	}
 	stopPublishing()
 	publisher.Wait()
-	require.Eventually(t, func() bool { return f.count() == sent }, clusterPatience, 100*time.Millisecond, "a message is lost")
+	if !assert.Eventually(t, func() bool { return f.count() == sent }, clusterPatience, 100*time.Millisecond, "a message is lost") {
+		t.Fatalf("%d of %d are handled, %d ready, %d dead letters", f.count(), sent, f.ready(f.queue), f.ready(f.queue+".dead"))
+	}
 	stopConsuming()
 	consumers.Wait()
 	f.drain()
