@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
@@ -24,14 +23,17 @@ func TestPoison(t *testing.T) {
 	idemtest.TestPoison(t, newConsumer)
 }
 
+// hurried is an Option with which a failed entry comes again soon. It leaves minIdle alone, since a
+// short one would pass whenever the machine stalls.
+func hurried(src *source) { src.failedIdle, src.tick = src.minIdle-short/3, short/10 }
+
 func newConsumer(t testing.TB) idemtest.Consumer[*Delivery] {
 	s := newScene(t)
 	proxy, remote := s.byProxy()
 	return idemtest.Consumer[*Delivery]{
 		Publish: func(_ testing.TB, ids ...string) { s.publish(ids...) },
 		Run: func(ctx context.Context, r *Receiver, workers int) error {
-			return Run(ctx, remote.rdb, s.stream, "billing", r, workers, WithID(Field("order")), WithDeadLetterStream(s.dead()),
-				func(src *source) { src.minIdle, src.tick = 1500*time.Millisecond, short/10 })
+			return Run(ctx, remote.rdb, s.stream, "billing", r, workers, WithID(Field("order")), WithDeadLetterStream(s.dead()), hurried)
 		},
 		Remaining:    func(testing.TB) int { return len(s.pending()) },
 		DeadLetters:  func(testing.TB) []string { return s.deadLetters() },
@@ -117,7 +119,7 @@ func (s *scene) deadLetterSetup(rules []string) idemtest.DeadLetterSetup[*Delive
 	require.NoError(s, s.rdb.XGroupCreate(s.Context(), s.stream, "shipping", "0").Err())
 	runAs := func(group string) func(context.Context, *Receiver, int) error {
 		return func(ctx context.Context, r *Receiver, workers int) error {
-			return Run(ctx, s.rdb, s.stream, group, r, workers, WithDeadLetterStream(s.dead()), func(src *source) { src.tick = short / 10 })
+			return Run(ctx, s.rdb, s.stream, group, r, workers, WithDeadLetterStream(s.dead()), hurried)
 		}
 	}
 	operator := s.asUser(rules...)

@@ -92,7 +92,7 @@ func (d *Delivery) ack(ctx context.Context) error {
 func (d *Delivery) Requeue(ctx context.Context, cause error) error {
 	idle := d.source.minIdle
 	if cause != nil {
-		idle = 0
+		idle = d.source.failedIdle
 	}
 	return d.settle(ctx, idem.Requeue, func(ctx context.Context) error {
 		if d.deleted.Load() {

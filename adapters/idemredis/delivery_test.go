@@ -14,11 +14,15 @@ func TestDelivery(t *testing.T) {
 			t.Parallel()
 			idemtest.TestDelivery(t, func(t testing.TB) idemtest.Broker[*Delivery] {
 				s := newScene(t)
-				src := s.source(short)
+				src := s.source(long)
+				hurried(src)
 				b := idemtest.Broker[*Delivery]{
-					Publish:  func(_ testing.TB, id string) { s.publish(id) },
-					Next:     src.next,
-					TakeBack: func(testing.TB) { s.claimElsewhere() },
+					Publish: func(_ testing.TB, id string) { s.publish(id) },
+					Next:    src.next,
+					TakeBack: func(testing.TB) {
+						s.claimElsewhere()
+						src.extender.SetTimeout(short) // as if minIdle were about to pass
+					},
 				}
 				if dead {
 					b.DeadLetters = func(testing.TB, int) (ids []string) { return s.deadLetters() }

@@ -36,6 +36,7 @@ type source struct {
 	id            func(*Delivery) (string, error)
 	deadLetters   string // a stream, or ""
 	minIdle       time.Duration
+	failedIdle    time.Duration // the idle time that a requeue after a failure sets; 0 except in tests
 	tick          time.Duration // how long a read blocks, and how often idle entries are looked for
 	logger        *slog.Logger
 
