@@ -84,15 +84,16 @@ func TestOnlyAFailedRejectionIsRepeated(t *testing.T) {
 }
 
 func TestADeletedEntryIsStillHandled(t *testing.T) {
+	t.Parallel()
 	deleteStream := func(s *scene) { assert.NoError(s, s.rdb.Del(s.Context(), s.stream).Err()) }
 	for name, test := range map[string]struct {
 		remove  func(*scene)
 		minIdle time.Duration
 		failure error
 	}{
-		"an extension finds it trimmed": {(*scene).trim, 3 * time.Second, errHandler},
+		"an extension finds it trimmed": {(*scene).trim, roomy, errHandler},
 		"a requeue finds it trimmed":    {(*scene).trim, long, idem.WithOutcome(errHandler, idem.Requeue)},
-		"its stream is deleted":         {deleteStream, 3 * time.Second, errHandler},
+		"its stream is deleted":         {deleteStream, roomy, errHandler},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

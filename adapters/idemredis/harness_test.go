@@ -23,6 +23,7 @@ import (
 const (
 	patience = 20 * time.Second
 	short    = 300 * time.Millisecond // a minIdle that a test can wait for
+	roomy    = 5 * time.Second        // one whose extensions are on time even if the machine stalls
 	long     = time.Hour              // one that doesn't pass
 )
 

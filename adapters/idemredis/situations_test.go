@@ -13,9 +13,9 @@ import (
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
 )
 
-// Each of the three keeps a message for much longer than minIdle.
+// Each of the three keeps a message for longer than one extension lasts.
 func TestNobodyElseClaimsAMessageWhileIt(t *testing.T) {
-	const minIdle = time.Second
+	t.Parallel()
 	for name, prepare := range map[string]func(r *Receiver, src *source){
 		"runs": func(r *Receiver, _ *source) {
 			r.Handle = func(ctx context.Context, _ *Delivery) error { <-ctx.Done(); return nil }
@@ -31,14 +31,14 @@ func TestNobodyElseClaimsAMessageWhileIt(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newScene(t)
-			r, src := newReceiver(t, nil), s.source(minIdle)
+			r, src := newReceiver(t, nil), s.source(roomy)
 			r.Handle = func(context.Context, *Delivery) error { return nil }
 			r.Drain = time.Millisecond
 			prepare(r, src)
 			s.publish("a")
 			s.consume(r, src)
 			s.soon(func() bool { return len(s.pending()) == 1 }, "the message is delivered")
-			s.nothing(s.source(minIdle), 5*minIdle/2)
+			s.nothing(s.source(roomy), 3*roomy/2)
 			require.EqualValues(t, 1, s.pending()[0].RetryCount, "it has been delivered once")
 		})
 	}

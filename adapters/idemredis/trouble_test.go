@@ -51,7 +51,8 @@ func (s *server) stop() {
 
 // scene returns a stream on the server, once that is up.
 func (s *server) scene() *scene {
-	rdb := redis.NewClient(&redis.Options{Addr: "127.0.0.1:" + s.port})
+	// After a timeout the client would repeat its writes. WAIT and fsync come close to its default.
+	rdb := redis.NewClient(&redis.Options{Addr: "127.0.0.1:" + s.port, ReadTimeout: patience})
 	s.Cleanup(func() { rdb.Close() })
 	sc := &scene{TB: s, rdb: rdb}
 	sc.soon(func() bool { return rdb.Ping(s.Context()).Err() == nil }, "the server starts")
@@ -138,7 +139,7 @@ func newCluster(t testing.TB) *scene {
 	for _, node := range nodes {
 		s.soon(func() bool { return strings.Contains(node.ClusterInfo(ctx).Val(), "cluster_state:ok") }, "the cluster forms")
 	}
-	rdb := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[0].Options().Addr}})
+	rdb := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[0].Options().Addr}, ReadTimeout: patience})
 	t.Cleanup(func() { rdb.Close() })
 	for {
 		s = newSceneOn(t, rdb)
@@ -194,7 +195,8 @@ func TestASilentServerIsReported(t *testing.T) {
 	proxy, remote := s.byProxy()
 	var logs adaptertest.Log
 	r := &Receiver{Handle: func(context.Context, *Delivery) error { return errHandler }, Logger: logs.Logger()}
-	s.consume(r, remote.source(3*time.Second))
+	r.Backoff = func(int) time.Duration { return long } // a retry that finds the message lost cancels the extension
+	s.consume(r, remote.source(roomy))
 	s.soon(func() bool { return r.Status().BackingOff == 1 }, "the message fails")
 	proxy.Freeze()
 	s.logged(&logs, "WARN", "extending")
