@@ -2,6 +2,7 @@ package idemnats
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -66,7 +67,11 @@ func TestRunFetchesWithinMaxUnsettled(t *testing.T) {
 	q.publishAll(adaptertest.IDs(50))
 	var ran adaptertest.List
 	q.run(&Receiver{Handle: record(&ran, errHandler), MaxUnsettled: 6})
-	q.eventually(func() bool { return len(ran.Items()) >= 12 })
+	q.eventually(func() bool {
+		runs := ran.Items()
+		sixth := slices.Index(runs, "5")
+		return sixth >= 0 && slices.Contains(runs[sixth+1:], "5") // it has been retried
+	})
 	require.Equal(t, 6, q.info().NumAckPending)
 }
 
@@ -99,7 +104,7 @@ func TestRunNoticesADeletedConsumerWhileItsWorkersAreBusy(t *testing.T) {
 
 func TestASlowHandlerKeepsAnEphemeralConsumerAlive(t *testing.T) {
 	t.Parallel()
-	const threshold = 3 * time.Second
+	const threshold = shortWait
 	q := newQueue(t, func(c *jetstream.ConsumerConfig) {
 		c.Name, c.Durable, c.InactiveThreshold = consumerName, "", threshold
 	})
@@ -107,7 +112,7 @@ func TestASlowHandlerKeepsAnEphemeralConsumerAlive(t *testing.T) {
 	var ran adaptertest.List
 	q.runOn(q.js, &Receiver{Handle: func(_ context.Context, d *Delivery) error {
 		if ran.Add(idOf(d)) == 1 {
-			time.Sleep(2 * threshold)
+			time.Sleep(pastShortWait)
 		}
 		return nil
 	}}, 1)
@@ -116,7 +121,7 @@ func TestASlowHandlerKeepsAnEphemeralConsumerAlive(t *testing.T) {
 
 func TestRunFollowsAShorterAckWait(t *testing.T) {
 	t.Parallel()
-	const ackWait = 5 * time.Second
+	const ackWait = shortWait + watchInterval // Run notices it only then
 	q := newQueue(t)
 	r := &Receiver{Handle: func(context.Context, *Delivery) error { time.Sleep(ackWait + time.Second); return nil }}
 	q.run(r)
@@ -130,13 +135,12 @@ func TestRunFollowsAShorterAckWait(t *testing.T) {
 
 func TestFetchedMessagesAreExtended(t *testing.T) {
 	t.Parallel()
-	const ackWait = 2 * time.Second
-	q := newQueue(t, withAckWait(ackWait))
+	q := newQueue(t, withAckWait(shortWait))
 	q.publish("a")
 	s := q.source()
 	<-s.idle
 	s.fetch(s.request(idem.Capacity{}))
-	ctx, cancel := context.WithTimeout(t.Context(), 2*ackWait)
+	ctx, cancel := context.WithTimeout(t.Context(), pastShortWait)
 	defer cancel()
 	_, err := q.source().next(ctx)
 	require.ErrorIs(t, err, context.DeadlineExceeded, "another replica gets nothing")
@@ -156,11 +160,12 @@ func TestALateLastDeliveryRuns(t *testing.T) {
 
 func TestASilentServerIsReported(t *testing.T) {
 	t.Parallel()
-	q := newQueue(t, withAckWait(3*time.Second))
+	q := newQueue(t, withAckWait(shortWait))
 	proxy, js := q.connectByProxy()
 	var ran adaptertest.List
 	var logs adaptertest.Log
 	r := &Receiver{Handle: record(&ran, errHandler), Logger: logs.Logger()}
+	r.Backoff = func(int) time.Duration { return time.Hour } // a retry that finds the message lost cancels the extension
 	q.runOn(js, r, 4)
 	q.publish("a")
 	q.eventually(func() bool { return len(ran.Items()) > 0 })

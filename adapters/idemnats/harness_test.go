@@ -48,7 +48,7 @@ func (q *queue) connectByProxy() (*testproxy.Proxy, jetstream.JetStream) {
 
 func connectTo(t testing.TB, url string, opts ...nats.Option) jetstream.JetStream {
 	t.Helper()
-	conn, err := nats.Connect(url, opts...)
+	conn, err := nats.Connect(url, append(opts, nats.Timeout(patience))...)
 	if err != nil {
 		at := "the address in IDEM_NATS_URL"
 		if serverURL() == nats.DefaultURL {

@@ -47,7 +47,7 @@ func startServer(t *testing.T, users map[string][]string, settings ...string) (l
 	}
 	dir := t.TempDir()
 	config := filepath.Join(dir, "config")
-	settings = append(settings, "authorization {users: ["+strings.Join(entries, ",")+"]}\n")
+	settings = append(settings, "authorization {timeout: 30, users: ["+strings.Join(entries, ",")+"]}\n")
 	require.NoError(t, os.WriteFile(config, []byte(strings.Join(settings, "\n")), 0o600))
 	server := exec.CommandContext(t.Context(), program, "-c", config, "-a", "127.0.0.1", "-p", "-1", "-js", "-sd", dir, "--ports_file_dir", dir)
 	server.Cancel = nil // other cleanups still need it

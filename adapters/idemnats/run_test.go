@@ -15,8 +15,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// shortWait is an AckWait that some messages here outlast.
-const shortWait = time.Second
+const (
+	// shortWait is an AckWait that a test can wait for. Its extensions are on time even if the machine stalls.
+	shortWait = 5 * time.Second
+	// pastShortWait is longer than shortWait with one extension.
+	pastShortWait = 3 * shortWait / 2
+)
 
 func TestRunOutlastsAckWait(t *testing.T) {
 	t.Parallel()
@@ -30,7 +34,7 @@ func TestRunOutlastsAckWait(t *testing.T) {
 	}{
 		"a message whose handler is slow isn't delivered again": {
 			publish: []string{"a"}, runs: 1, deliveries: 1,
-			handle: func(int32) error { <-time.After(5 * shortWait / 2); return nil },
+			handle: func(int32) error { <-time.After(pastShortWait); return nil },
 		},
 		"a message that rests after a failure isn't delivered again": {
 			publish: []string{"a"}, runs: 2, deliveries: 1,
@@ -38,7 +42,7 @@ func TestRunOutlastsAckWait(t *testing.T) {
 		},
 		"a held copy isn't delivered again": {
 			opts: []Option{sameID}, publish: []string{"a", "copy"}, runs: 1, deliveries: 2,
-			handle: func(int32) error { <-time.After(5 * shortWait / 2); return nil },
+			handle: func(int32) error { <-time.After(pastShortWait); return nil },
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -50,7 +54,7 @@ func TestRunOutlastsAckWait(t *testing.T) {
 			q.run(&Receiver{
 				Guard:   guard,
 				Handle:  func(context.Context, *Delivery) error { return test.handle(runs.Add(1)) },
-				Backoff: func(int) time.Duration { return 5 * shortWait / 2 },
+				Backoff: func(int) time.Duration { return pastShortWait },
 			}, test.opts...)
 			for _, id := range test.publish {
 				q.publish(id)
@@ -186,6 +190,7 @@ func TestRunGoesOnAfterAReconnect(t *testing.T) {
 	go func() { result <- Run(ctx, js, q.name, consumerName, r, 4) }()
 	q.publish("before")
 	require.Equal(t, "before", <-ids)
+	q.settled() // the cut could lose its ack
 	l.cut(t, js.Conn())
 	q.publish("after")
 	l.down.Store(false)
@@ -197,7 +202,7 @@ func TestRunGoesOnAfterAReconnect(t *testing.T) {
 // Without a connection, the client takes what it is to send, and sends it much later.
 func TestADeliveryIsLostWhenTheServerDoesNotConfirmItsExtension(t *testing.T) {
 	t.Parallel()
-	q, l := newQueue(t, withAckWait(shortWait)), &link{}
+	q, l := newQueue(t, withAckWait(time.Second)), &link{}
 	js := l.connect(t)
 	s := q.sourceOn(js)
 	q.publish("a")
