@@ -151,9 +151,8 @@ func (c *cluster) join(opts ...Option) *member {
 
 func (c *cluster) joinWith(client []kgo.Opt, opts ...Option) *member {
 	c.t.Helper()
-	source, err := New(HeaderID("id"), append([]Option{WithLogger(slog.New(slog.DiscardHandler))}, opts...)...)
+	source, err := New(HeaderID("id"), append([]Option{WithLogger(slog.New(slog.DiscardHandler)), WithRebalanceWait(time.Second)}, opts...)...)
 	require.NoError(c.t, err)
-	source.revokeWait = time.Second
 	c.client(slices.Concat([]kgo.Opt{
 		kgo.ConsumerGroup(group),
 		kgo.ConsumeTopics(topic),

@@ -404,8 +404,7 @@ func TestRebalances(t *testing.T) {
 				}
 			}
 			come := func() (leave func()) {
-				m := c.joinWith(opts)
-				m.revokeWait = patience
+				m := c.joinWith(opts, WithRebalanceWait(patience))
 				stop := m.consume(&Receiver{Guard: newGuard(t), Group: ByKey, Handle: func(_ context.Context, d *Delivery) error {
 					time.Sleep(2 * time.Millisecond) // what a handler takes
 					if attempts.add(idOf(d)) == 1 && d.offset()%20 == 7 {
