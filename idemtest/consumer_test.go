@@ -162,6 +162,7 @@ func TestWrongAdaptersFail(t *testing.T) {
 			require.True(t, fails(t, func(t testing.TB) {
 				c := newConsumerCheck(t, newToyConsumer(test.faults))
 				c.patience, c.watch = 500*time.Millisecond, time.Second
+				defer func() { c.patience = patience }() // for the cleanups
 				test.check(c)
 			}))
 		})
