@@ -41,10 +41,7 @@ func (q *queue) broker() idemtest.Broker[*Delivery] {
 	if isFIFO(q.url) {
 		dead += ".fifo"
 	}
-	s := q.source(WithDeadLetterQueue(dead), bodyAsID, hurried, func(s *source) error {
-		s.visibility = 2 * time.Second
-		return nil
-	})
+	s := q.source(WithDeadLetterQueue(dead), bodyAsID, hurried)
 	f := newFetcher(q.Context(), s, new(Receiver), 1)
 	q.Cleanup(func() { f.close(q.Context()) })
 	return idemtest.Broker[*Delivery]{
@@ -52,6 +49,7 @@ func (q *queue) broker() idemtest.Broker[*Delivery] {
 		Next:    f.next,
 		// Another consumer has received the messages, and given them back.
 		TakeBack: func(testing.TB) {
+			s.extender.SetTimeout(300 * time.Millisecond) // as if the visibility timeout were about to end
 			q.sqs.mu.Lock()
 			defer q.sqs.mu.Unlock()
 			for _, m := range q.messages {
@@ -122,13 +120,13 @@ func (s *server) deadLetterSetup() idemtest.DeadLetterSetup[*Delivery] {
 			return Run(ctx, s.client, s.url, r, workers, WithDeadLetterQueue(s.deadURL), hurried)
 		},
 		Body:       body,
-		Queue:      hurriedDeadLetters(addr, s.deadURL, s.url),
+		Queue:      s.hurriedDeadLetters(addr, s.deadURL, s.url),
 		Count:      func(testing.TB) int { return s.count(s.deadURL) },
-		Unwritable: func(testing.TB) idemdlq.Queue { return hurriedDeadLetters(addr, s.deadURL, missing) },
-		Missing:    hurriedDeadLetters(addr, missing, s.url),
+		Unwritable: func(testing.TB) idemdlq.Queue { return s.hurriedDeadLetters(addr, s.deadURL, missing) },
+		Missing:    s.hurriedDeadLetters(addr, missing, s.url),
 		Addr:       addr,
 		Via: func(_ testing.TB, proxyAddr string) idemdlq.Queue {
-			letters := hurriedDeadLetters(proxyAddr, s.deadURL, s.url)
+			letters := s.hurriedDeadLetters(proxyAddr, s.deadURL, s.url)
 			letters.visibility = time.Second
 			return letters
 		},
@@ -136,9 +134,9 @@ func (s *server) deadLetterSetup() idemtest.DeadLetterSetup[*Delivery] {
 }
 
 // hurriedDeadLetters makes no long polls or retries, and goes by the local clock, which the server shares.
-func hurriedDeadLetters(addr, fromURL, toURL string) *DeadLetters {
+func (s *server) hurriedDeadLetters(addr, fromURL, toURL string) *DeadLetters {
 	config := testConfig("http://" + addr)
-	config.HTTPClient, config.RetryMaxAttempts = withoutDate{}, 1
+	config.HTTPClient, config.RetryMaxAttempts = oneAtATime{&s.requests, withoutDate{}}, 1
 	letters := NewDeadLetters(sqs.NewFromConfig(config), fromURL, toURL)
 	letters.wait = 0
 	return letters

@@ -14,10 +14,12 @@ import (
 	"path"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/idem-go/idem"
@@ -34,6 +36,7 @@ type server struct {
 	url, deadURL string
 	client       *sqs.Client // for the code under test
 	admin        *sqs.Client // for the test itself
+	requests     sync.Mutex  // for oneAtATime
 
 	addr             func() string        // host and port
 	count            func(url string) int // in flight or not
@@ -83,7 +86,11 @@ func openFake(t testing.TB, suffix string) *server {
 
 func openMoto(t testing.TB, endpoint, suffix string) *server {
 	proxy, proxied := testproxy.ForURL(t, endpoint)
-	s := &server{t: t, client: sqs.NewFromConfig(testConfig(proxied)), admin: sqs.NewFromConfig(testConfig(endpoint))}
+	s := &server{t: t}
+	connect := func(endpoint string) *sqs.Client {
+		return sqs.NewFromConfig(testConfig(endpoint), func(o *sqs.Options) { o.HTTPClient = oneAtATime{&s.requests, awshttp.NewBuildableClient()} })
+	}
+	s.client, s.admin = connect(proxied), connect(endpoint)
 	s.url, s.deadURL = s.createQueue(suffix), s.createQueue(suffix)
 	s.addr = func() string { return strings.TrimPrefix(endpoint, "http://") }
 	s.count = func(url string) int {
