@@ -81,7 +81,8 @@ func (s *storm) play(t *testing.T, network *link.Link, lasts time.Duration) {
 	before := measure()
 	sent += s.send(t, lasts-lasts/5)
 	after := measure()
-	require.Eventually(t, func() bool { return s.count() == sent }, 2*time.Minute, 100*time.Millisecond, "a message is lost")
+	// The faults go on, and each can delay a message by another 30 seconds.
+	require.Eventually(t, func() bool { return s.count() == sent }, 5*time.Minute, 100*time.Millisecond, "a message is lost")
 	time.Sleep(10 * time.Second) // for what comes again
 	stop()
 	all.Wait()
