@@ -3,13 +3,16 @@ package main
 import (
 	"context"
 	"net"
+	"os"
 	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/redis/go-redis/v9"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/internal/servers"
@@ -48,6 +51,21 @@ func startReplica(t *testing.T, addr, of string) *server {
 
 func freeAddr(t *testing.T) string { return "127.0.0.1:" + servers.FreePort(t) }
 
+// chargingProcesses returns how many processes have written to the ledgers in dir.
+func chargingProcesses(dir string) int {
+	pids := make(map[string]bool)
+	ledgers, _ := filepath.Glob(filepath.Join(dir, "*"))
+	for _, ledger := range ledgers {
+		text, _ := os.ReadFile(ledger)
+		for line := range strings.Lines(string(text)) {
+			if fields := strings.Fields(line); len(fields) == 4 {
+				pids[fields[2]] = true
+			}
+		}
+	}
+	return len(pids)
+}
+
 // Three processes charge customers meanwhile, and are at full speed again two seconds after each outage.
 func TestNoOrderIsLostWhenRedisFails(t *testing.T) {
 	if _, err := exec.LookPath("redis-server"); err != nil {
@@ -58,14 +76,20 @@ func TestNoOrderIsLostWhenRedisFails(t *testing.T) {
 	defer func(url string) { redisURL = url }(redisURL)
 	redisURL = "redis://" + addr
 	t.Setenv("IDEM_REDIS_URL", redisURL) // for the processes
+	ledgers := t.TempDir()
+	t.Setenv("TMPDIR", ledgers)
 
-	results := make(chan *result)
-	go func() {
-		r, err := sell(t.Context(), "Redis", scenario{orders: 15_000, charging: 20 * time.Millisecond, copyEvery: 20})
-		assert.NoError(t, err)
-		results <- r
-	}()
-	const outage = 800 * time.Millisecond
+	var r *result
+	var err error
+	var selling sync.WaitGroup
+	selling.Go(func() {
+		r, err = sell(t.Context(), "Redis", scenario{orders: 15_000, charging: 20 * time.Millisecond, copyEvery: 20})
+	})
+	t.Cleanup(selling.Wait)
+	const outage, work = 800 * time.Millisecond, 1500 * time.Millisecond
+	nextTrouble := time.Now().Add(work)
+	// A process that starts during an outage ends at once.
+	require.Eventually(t, func() bool { return chargingProcesses(ledgers) == replicas }, time.Minute, 50*time.Millisecond)
 	for _, trouble := range []func(){
 		func() { // killed and restarted empty
 			s.kill()
@@ -91,11 +115,12 @@ func TestNoOrderIsLostWhenRedisFails(t *testing.T) {
 			s.ReplicaOf(t.Context(), "NO", "ONE")
 		},
 	} {
-		time.Sleep(1500 * time.Millisecond) // the processes work
+		time.Sleep(time.Until(nextTrouble)) // the processes work
 		trouble()
+		nextTrouble = time.Now().Add(work)
 	}
-	r := <-results
-	require.NotNil(t, r)
+	selling.Wait()
+	require.NoError(t, err)
 	require.Zero(t, r.never)
 	undisturbed := time.Duration(r.orders) * r.charging / (3 * 16)
 	require.Less(t, r.took, undisturbed+4*(outage+2*time.Second))
