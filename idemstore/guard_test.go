@@ -695,10 +695,16 @@ func TestNoRenewalRunsBesideOrAfterARelease(t *testing.T) {
 	s := &orderedStore{Memory: NewMemory(), renewing: make(map[Token]bool), released: make(map[Token]bool)}
 	g := newTestGuard(t, s)
 	g.lease = 3 * time.Microsecond // renewed all the time
+	// A timer fires only when the scheduler runs, which 2,000 rounds that never block may not need.
+	start := time.Now()
+	awaitsRenewal := func() (none bool) {
+		s.note(func() { none = s.renewals == 0 })
+		return none && time.Since(start) < time.Minute
+	}
 	var all sync.WaitGroup
 	for n := range 8 {
 		all.Go(func() {
-			for range 2000 {
+			for round := 0; round < 2000 || awaitsRenewal(); round++ {
 				c, _ := g.TryBegin(context.Background(), idem.ID(string(rune('a'+n))))
 				g.Release(context.Background(), c)
 			}
