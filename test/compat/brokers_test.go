@@ -1,18 +1,15 @@
 package compat
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
@@ -21,7 +18,6 @@ import (
 	"github.com/idem-go/idem/adapters/idemnats"
 	"github.com/idem-go/idem/adapters/idemredis"
 	"github.com/idem-go/idem/adapters/idemsqs"
-	"github.com/idem-go/idem/internal/servers"
 )
 
 // firstIdentity returns the identity of the first message that run delivers.
@@ -66,13 +62,7 @@ func TestJetStreamIdentity(t *testing.T) {
 
 // jetStreamIdentity has STREAM and TIME in place of the parts that differ between runs.
 func jetStreamIdentity(t *testing.T, opts ...jetstream.PublishOpt) idem.Identity {
-	conn, err := nats.Connect(cmp.Or(os.Getenv("IDEM_NATS_URL"), nats.DefaultURL))
-	if err != nil {
-		servers.Missing(t, "NATS", "IDEM_NATS_URL", "its URL", err)
-	}
-	defer conn.Close()
-	js, err := jetstream.New(conn)
-	require.NoError(t, err)
+	js := connectJetStream(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	name := "compat-" + rand.Text()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"os"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -21,20 +22,26 @@ type jetStream struct {
 	js   jetstream.JetStream
 }
 
-func openJetStream(t *testing.T, name string) broker {
-	conn, err := nats.Connect(cmp.Or(os.Getenv("IDEM_NATS_URL"), nats.DefaultURL))
+// connectJetStream waits longer than the client's own two seconds, which a busy machine can exceed.
+func connectJetStream(t *testing.T) jetstream.JetStream {
+	conn, err := nats.Connect(cmp.Or(os.Getenv("IDEM_NATS_URL"), nats.DefaultURL), nats.Timeout(time.Minute))
 	if err != nil {
 		servers.Missing(t, "NATS", "IDEM_NATS_URL", "its URL", err)
 	}
 	t.Cleanup(conn.Close)
-	js, err := jetstream.New(conn)
+	js, err := jetstream.New(conn, jetstream.WithDefaultTimeout(time.Minute))
 	require.NoError(t, err)
+	return js
+}
+
+func openJetStream(t *testing.T, name string) broker {
+	js := connectJetStream(t)
 	for _, stream := range []string{name, dead.of(name)} {
 		_, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: stream, Subjects: []string{stream + ".>"}})
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = js.DeleteStream(context.Background(), stream) })
 	}
-	_, err = js.CreateConsumer(t.Context(), name, jetstream.ConsumerConfig{Durable: group})
+	_, err := js.CreateConsumer(t.Context(), name, jetstream.ConsumerConfig{Durable: group})
 	require.NoError(t, err)
 	return jetStream{t, name, js}
 }
