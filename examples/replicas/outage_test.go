@@ -88,6 +88,7 @@ func TestNoOrderIsLostWhenRedisFails(t *testing.T) {
 	t.Cleanup(selling.Wait)
 	const outage, work = 800 * time.Millisecond, 1500 * time.Millisecond
 	nextTrouble := time.Now().Add(work)
+	var outages time.Duration // with the time that Redis needs to start again
 	// A process that starts during an outage ends at once.
 	require.Eventually(t, func() bool { return chargingProcesses(ledgers) == replicas }, time.Minute, 50*time.Millisecond)
 	for _, trouble := range []func(){
@@ -116,12 +117,14 @@ func TestNoOrderIsLostWhenRedisFails(t *testing.T) {
 		},
 	} {
 		time.Sleep(time.Until(nextTrouble)) // the processes work
+		began := time.Now()
 		trouble()
+		outages += time.Since(began)
 		nextTrouble = time.Now().Add(work)
 	}
 	selling.Wait()
 	require.NoError(t, err)
 	require.Zero(t, r.never)
 	undisturbed := time.Duration(r.orders) * r.charging / (3 * 16)
-	require.Less(t, r.took, undisturbed+4*(outage+2*time.Second))
+	require.Less(t, r.took, undisturbed+outages+4*2*time.Second)
 }
