@@ -4,7 +4,7 @@ go 1.25.0
 
 require (
 	github.com/gin-gonic/gin v1.12.0
-	github.com/idem-go/idem v0.0.0-20261225202041-45ab3fba3c71
+	github.com/idem-go/idem v0.0.0-20261225221559-95309044f4c1
 	github.com/stretchr/testify v1.12.1
 )
 

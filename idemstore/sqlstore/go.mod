@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261225202041-45ab3fba3c71
+require github.com/idem-go/idem v0.0.0-20261225221559-95309044f4c1
