@@ -13,9 +13,10 @@ import (
 
 const shopTests = `package tests
 
-import ("shop"; "testing")
+import ("os/exec"; "shop"; "testing")
 
 func TestPrice(t *testing.T) { if shop.Price != 5 { t.Fail() } }
+func TestProgram(t *testing.T) { if exec.Command("go", "run", "shop/cmd").Run() != nil { t.Fail() } }
 func TestBroken(t *testing.T) { t.Fail() }
 `
 
@@ -25,6 +26,7 @@ func TestVerdicts(t *testing.T) {
 	require.NoError(t, os.CopyFS(".", fstest.MapFS{
 		"go.mod":             {Data: []byte("module shop\n")},
 		"shop.go":            {Data: []byte("package shop\n\nconst Price, Tax = 5, 1\n")},
+		"cmd/main.go":        {Data: []byte(`package main; import ("os"; "shop"); func main() { os.Exit(shop.Price - 5) }`)},
 		"tests/shop_test.go": {Data: []byte(shopTests)},
 	}))
 	for _, c := range []struct {
@@ -32,6 +34,7 @@ func TestVerdicts(t *testing.T) {
 		check, ok          bool
 	}{
 		{mutant: "test: Price\n- 5\n+ 6", only: "RULE", want: "killed   mutants.txt:3: A rule. (TestPrice)", ok: true},
+		{mutant: "test: Program\n- 5\n+ 6", want: "(TestProgram)", ok: true},
 		{mutant: "test: Price\n- 1\n+ 2", want: "SURVIVED"},
 		{mutant: "test: Price\n- 5\n+ six", want: "the tests didn't run"},
 		{mutant: "- 1\n+ 2", want: "fail without the mutant"},

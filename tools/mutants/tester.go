@@ -41,7 +41,7 @@ func (t tester) kill(m mutant) (killer string, err error) {
 	}
 	// A mutant that makes a test hang is killed too. The margin is for a busy machine.
 	timeout := (30*time.Second + 5*base.took).Round(time.Second)
-	out, err := m.tests.run("-overlay", overlay, "-timeout", timeout.String())
+	out, err := m.tests.run("-overlay="+overlay, "-timeout="+timeout.String())
 	if err == nil {
 		return "", nil
 	}
@@ -69,10 +69,18 @@ func (t tester) baseline(tests selection) baseline {
 	return base
 }
 
+// run passes flags in the environment, so that they also apply to a program that the tests build.
 func (s selection) run(flags ...string) (string, error) {
-	args := []string{"test", ".", "-vet=off", "-count=1", "-failfast", "-run", s.pattern}
-	cmd := exec.Command("go", append(args, flags...)...)
-	cmd.Dir = s.dir
+	configured, err := exec.Command("go", "env", "GOFLAGS").Output()
+	if err != nil {
+		return "", fmt.Errorf("go env GOFLAGS: %w", err)
+	}
+	goFlags := strings.TrimSpace(string(configured))
+	for _, flag := range flags {
+		goFlags += ` "` + flag + `"`
+	}
+	cmd := exec.Command("go", "test", ".", "-vet=off", "-count=1", "-failfast", "-run", s.pattern)
+	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), "GOFLAGS="+goFlags)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
