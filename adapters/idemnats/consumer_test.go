@@ -112,7 +112,7 @@ func TestASlowHandlerKeepsAnEphemeralConsumerAlive(t *testing.T) {
 	var ran adaptertest.List
 	q.runOn(q.js, &Receiver{Handle: func(_ context.Context, d *Delivery) error {
 		if ran.Add(idOf(d)) == 1 {
-			time.Sleep(pastShortWait)
+			time.Sleep(pastShortWait) // the work outlasts the threshold
 		}
 		return nil
 	}}, 1)
