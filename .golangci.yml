@@ -23,7 +23,7 @@ linters:
       rules:
         root:
           list-mode: strict
-          files: ["!$test", "!**/adapters/**", "!**/benchmarks/**", "!**/cmd/**", "!**/examples/**", "!**/test/**", "!**/tools/**", "!**/idemstore/*store/**"]
+          files: ["!$test", "!**/adapters/**", "!**/cmd/**", "!**/examples/**", "!**/test/**", "!**/idemstore/*store/**"]
           allow: [$gostd, github.com/idem-go/idem]
     nolintlint:
       require-explanation: true

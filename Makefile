@@ -66,12 +66,12 @@ packages-with = $(sort $(dir $(shell grep -rl --include='*_test.go' --exclude-di
 .PHONY: soak
 soak: services ## chaos tests: cut connections, killed processes, restarted servers; needs micromamba
 	home=$${IDEM_RABBITMQ4_HOME:-$$(scripts/servers home rabbitmq4)} && IDEM_RABBITMQ4_HOME=$$home IDEM_SOAK=$(SOAK) \
-		go test -tags soak -p 2 -parallel 8 -count=1 -timeout 60m -run Soak $(TESTFLAGS) $(or $(PACKAGES),$(call packages-with,Test[A-Za-z0-9_]*Soak))
+		go test -tags slow -p 2 -parallel 8 -count=1 -timeout 60m -run Soak $(TESTFLAGS) $(or $(PACKAGES),$(call packages-with,Test[A-Za-z0-9_]*Soak))
 
 # make mutants LISTS='. idemhttp' RULES=replay
 .PHONY: mutants
 mutants: services ## break each rule of every mutants.txt, or of LISTS, and see a test fail
-	go run ./tools/mutants -run '$(RULES)' $(LISTS)
+	go run ./test/tools/mutants -run '$(RULES)' $(LISTS)
 
 .PHONY: model
 model: ## check the receiver's rules with the model checker spin
@@ -116,19 +116,19 @@ fmt: ## check that gofmt has nothing to say
 
 .PHONY: vet
 vet: ## go vet, every module
-	go vet -tags soak work
+	go vet -tags slow work
 
 .PHONY: lint
 lint: $(golangci-lint) ## golangci-lint, every module
-	@scripts/modules each '$(golangci-lint) run --allow-parallel-runners --build-tags soak ./...'
+	@scripts/modules each '$(golangci-lint) run --allow-parallel-runners --build-tags slow ./...'
 
 .PHONY: docs-check
 docs-check: ## check the Go code and the links of all Markdown files, or of FILES
-	@go run ./tools/docscheck $(FILES)
+	@go run ./test/tools/docscheck $(FILES)
 
 .PHONY: mutants-check
 mutants-check: ## check that each mutant still applies to the code
-	@go run ./tools/mutants -check $(LISTS)
+	@go run ./test/tools/mutants -check $(LISTS)
 
 .PHONY: api-check
 api-check: $(apidiff) ## compare the API with each release, and build its modules, or MODULES, with today's root
@@ -162,11 +162,11 @@ bench-services = $(if $(filter-out guard receive,$(or $(SECTIONS),all)),services
 
 .PHONY: bench
 bench: $(bench-services) ## measure, and rewrite the figures of docs/benchmarks.md, or of its SECTIONS
-	go run ./benchmarks/report $(SECTIONS)
+	go run ./test/benchmarks/report $(SECTIONS)
 
 .PHONY: bench-short
 bench-short: $(bench-services) ## try make bench with tiny runs; changes no file
-	go run ./benchmarks/report -short $(SECTIONS)
+	go run ./test/benchmarks/report -short $(SECTIONS)
 
 .PHONY: bench-smoke
 bench-smoke: ## run every benchmark for a moment

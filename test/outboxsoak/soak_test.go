@@ -1,4 +1,4 @@
-//go:build soak && unix
+//go:build slow && unix
 
 // Package outboxsoak runs the system of examples/pipeline on PostgreSQL and RabbitMQ, with faults.
 package outboxsoak

@@ -1,4 +1,4 @@
-//go:build soak
+//go:build slow
 
 // Package soak lets consumers run for a long time under everything that goes wrong.
 package soak

@@ -1,7 +1,7 @@
 # What the tests need, for a machine with docker and without these servers:
 #
 #   scripts/services up     starts what is missing of it, and nothing else
-#   docker compose down     stops it again
+#   docker compose -f test/compose.yaml down     stops it again
 #
 # Ports on loopback only, users and database as scripts/services expects them,
 # nothing kept on disk.

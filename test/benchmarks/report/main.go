@@ -1,7 +1,7 @@
 // Report runs the benchmarks and writes their figures into docs/benchmarks.md. From the
 // repository's root:
 //
-//	go run ./benchmarks/report [-short] [SECTION...]
+//	go run ./test/benchmarks/report [-short] [SECTION...]
 //
 // A section is a template in sections/, which names its benchmarks and lays out their tables.
 // Its output replaces what the page has between <!-- bench:SECTION --> and <!-- /bench -->.

@@ -57,7 +57,7 @@ func TestOnlyTheNamedSectionIsReplaced(t *testing.T) {
 }
 
 func TestThePageAndTheTemplatesHaveTheSameSections(t *testing.T) {
-	page, err := os.ReadFile("../../" + pagePath)
+	page, err := os.ReadFile("../../../" + pagePath)
 	require.NoError(t, err)
 	files, err := templates.ReadDir("sections")
 	require.NoError(t, err)

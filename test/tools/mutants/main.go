@@ -1,9 +1,9 @@
 // Mutants shows that rules are tested: it breaks each in the source, and a test must then fail.
 // It changes no file.
 //
-//	go run ./tools/mutants                        every mutants.txt below the current folder
-//	go run ./tools/mutants -run replay idemhttp   one list, and of it the rules that match
-//	go run ./tools/mutants -check                 only see that each mutant still applies
+//	go run ./test/tools/mutants                        every mutants.txt below the current folder
+//	go run ./test/tools/mutants -run replay idemhttp   one list, and of it the rules that match
+//	go run ./test/tools/mutants -check                 only see that each mutant still applies
 //
 // In a list, blank lines separate the mutants. Each has its rule, a file, a text that stands once
 // in that file, and its replacement. Both texts may go on over more lines.
