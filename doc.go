@@ -15,6 +15,13 @@
 //   - [github.com/idem-go/idem/idemoutbox]: publishing from a transaction;
 //   - [github.com/idem-go/idem/idemhttp]: endpoints with an Idempotency-Key.
 //
+// # Where to look
+//
+//   - The guard: [NewGenerational] makes a [Generational], and [Do] calls it once for a delivery.
+//     [IdempotencyGuard] has the single steps, and [Identity] names a message.
+//   - A consumer: [Receiver], and for its handler [Transient], [WithOutcome] and [Batch].
+//   - An adapter for another broker: [Delivery]. Most other interfaces here are its optional methods.
+//
 // # The rule
 //
 // A message runs when its handler is called. Before that, the consumer claims it. Afterwards it

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"time"
@@ -14,7 +15,7 @@ import (
 	"github.com/idem-go/idem"
 )
 
-func ExampleDo() {
+func Example() {
 	guard, err := idem.NewGenerational()
 	if err != nil {
 		log.Fatal(err)
@@ -29,6 +30,21 @@ func ExampleDo() {
 	// payment-1 true <nil>
 	// payment-1 false <nil>
 	// payment-2 true <nil>
+}
+
+// A message whose handler has failed runs again.
+func ExampleDo() {
+	guard, err := idem.NewGenerational()
+	if err != nil {
+		log.Fatal(err)
+	}
+	for _, result := range []error{errors.New("the provider is down"), nil, nil} {
+		fmt.Println(idem.Do(context.Background(), guard, idem.ID("payment-1"), func(context.Context) error { return result }))
+	}
+	// Output:
+	// true the provider is down
+	// true <nil>
+	// false <nil>
 }
 
 // A failed delivery releases its claim, so the redelivery runs. The one after that is a duplicate.
@@ -187,4 +203,35 @@ func ExampleReceiver_Status() {
 	// Output:
 	// /readyz 503
 	// /livez 200
+}
+
+// Each message gets its own result, so the batch isn't split.
+func ExampleBatch() {
+	index := func(_ context.Context, batch []*idem.AutoAck[string]) error {
+		results := make(idem.BatchErrors, len(batch))
+		for i, d := range batch {
+			if d.Msg() == "" {
+				results[i] = idem.WithOutcome(errors.New("the document is empty"), idem.Reject)
+			}
+		}
+		return results
+	}
+	receiver := &idem.Receiver[*idem.AutoAck[string]]{
+		Handle:  idem.Batch(index, idem.BatchOptions{Size: 10, Concurrency: 2}),
+		Observe: func(_ context.Context, e idem.Event) { fmt.Println(e.Result) },
+		Logger:  slog.New(slog.DiscardHandler),
+	}
+
+	documents := make(chan string, 3)
+	documents <- "invoice"
+	documents <- ""
+	documents <- "receipt"
+	close(documents)
+	if err := receiver.Consume(context.Background(), 20, idem.FromChannel(documents, nil)); err != nil {
+		log.Fatal(err)
+	}
+	// Unordered output:
+	// handled
+	// handled
+	// rejected
 }

@@ -1,6 +1,6 @@
 //go:build go1.25
 
-package idem
+package receivertest
 
 import (
 	"context"
@@ -14,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	. "github.com/idem-go/idem"
 )
 
 // lossyBroker delivers its first available message. At random it misses a deadline, delays a
@@ -218,7 +220,8 @@ func TestGroupsKeepTheirOrderThroughLossesRequeuesAndStops(t *testing.T) {
 			for n, m := range b.messages {
 				require.Equal(t, m.decided, m.removed, "message %d", n)
 			}
-			require.Empty(t, r.monitor().inspect())
+			status := r.Status()
+			require.Zero(t, status.Running+status.BackingOff+status.Waiting)
 		})
 	}
 }

@@ -1,6 +1,6 @@
 //go:build go1.25
 
-package idem
+package receivertest
 
 import (
 	"context"
@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	. "github.com/idem-go/idem"
 )
 
 func TestAutoAckHasDeduplicationRetriesAndGroups(t *testing.T) {
@@ -31,7 +33,7 @@ func TestAutoAckHasDeduplicationRetriesAndGroups(t *testing.T) {
 		}
 		require.NoError(t, r.Consume(t.Context(), 4, FromChannel(b.ready, ID)))
 		require.Equal(t, "a/1, a/2, alone", handled.String())
-		require.Equal(t, 1, b.log.lines("level=ERROR"))
+		require.Equal(t, 1, len(b.log.Lines("level=ERROR")))
 		require.Regexp(t, "message rejected.*id=poison", b.log.String())
 	})
 }

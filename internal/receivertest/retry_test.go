@@ -1,6 +1,6 @@
 //go:build go1.25
 
-package idem
+package receivertest
 
 import (
 	"context"
@@ -18,7 +18,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	. "github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/semaphore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // The tests of this file, groups_test.go and status_test.go run in simulated time: a sleep is a
@@ -27,20 +29,10 @@ func simulate(t *testing.T, name string, test func(*testing.T)) {
 	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
 }
 
-// logBook is a log that can be read while it is written.
-type logBook struct{ diary }
-
-func (l *logBook) Write(line []byte) (int, error) {
-	l.add(string(line))
-	return len(line), nil
-}
-
-func (l *logBook) lines(with string) int { return strings.Count(l.String(), with) }
-
 // broker has a prefetch, and puts what is requeued or lost at the end of its queue.
 type broker struct {
 	Receiver[*message]
-	log      logBook
+	log      testkit.Log
 	ready    chan string
 	prefetch semaphore.Semaphore
 
@@ -140,15 +132,16 @@ func TestTransient(t *testing.T) {
 	require.Equal(t, Reject, outcomeOf(Transient(WithOutcome(errBroken, Reject))))
 }
 
-func TestAnOutageOfSixHoursRejectsNothing(t *testing.T) {
-	const outage = 6 * time.Hour
+func TestALongOutageRejectsNothing(t *testing.T) {
+	outage := testkit.ByTier(40*time.Minute, 40*time.Minute, 6*time.Hour) // more than twice HoldTimeout
+	minutes, backlog := int(outage.Minutes()), testkit.ByTier(1000, 1000, 10_000)
 	for name, test := range map[string]struct {
 		messages, groups int
 		interval         time.Duration
 	}{
-		"a backlog":          {messages: 10_000},
-		"groups":             {messages: 10_000, groups: 20},
-		"a message a minute": {messages: 360, interval: time.Minute},
+		"a backlog":          {messages: backlog},
+		"groups":             {messages: backlog, groups: 20},
+		"a message a minute": {messages: minutes, interval: time.Minute},
 	} {
 		simulate(t, name, func(t *testing.T) {
 			b, end := newBroker(t), time.Now().Add(outage)
@@ -175,8 +168,8 @@ func TestAnOutageOfSixHoursRejectsNothing(t *testing.T) {
 			rate := float64(failed.Load()) / outage.Seconds()
 			t.Logf("%.1f runs a second", rate)
 			require.Less(t, rate, 10.0)
-			require.GreaterOrEqual(t, b.log.lines("level=WARN"), 360)
-			require.LessOrEqual(t, b.log.lines("level=WARN"), 2*361)
+			require.GreaterOrEqual(t, len(b.log.Lines("level=WARN")), minutes)
+			require.LessOrEqual(t, len(b.log.Lines("level=WARN")), 2*(minutes+1))
 		})
 	}
 }
@@ -225,10 +218,10 @@ func TestARequeueBacksOffLongerEachTimeAndIsNeverRejected(t *testing.T) {
 				b.consume(t, 2)
 				time.Sleep(5 * time.Second)
 				require.Equal(t, 6, runs.len())
-				require.Equal(t, 1, b.log.lines("level=INFO"))
+				require.Equal(t, 1, len(b.log.Lines("level=INFO")))
 				time.Sleep(time.Hour)
 				require.Zero(t, b.dead.len())
-				require.GreaterOrEqual(t, b.log.lines("keep failing"), 55)
+				require.GreaterOrEqual(t, len(b.log.Lines("keep failing")), 55)
 			})
 		}
 	}
@@ -246,7 +239,7 @@ func TestOnlyTheRejectionIsRepeated(t *testing.T) {
 			time.Sleep(time.Hour)
 			require.Equal(t, id, b.dead.String())
 			require.Equal(t, 1, runs.len())
-			require.Positive(t, b.log.lines("reject failed"))
+			require.Positive(t, len(b.log.Lines("reject failed")))
 		})
 	}
 }
@@ -267,9 +260,9 @@ func TestAnUnreachableMaxAttemptsIsReportedOnce(t *testing.T) {
 			b.Handle = func(context.Context, *message) error { return errBroken }
 			b.consume(t, 1)
 			synctest.Wait()
-			require.Equal(t, test.atStart, b.log.lines("can't be reached"))
+			require.Equal(t, test.atStart, len(b.log.Lines("can't be reached")))
 			time.Sleep(time.Hour)
-			require.Equal(t, test.later, b.log.lines("can't be reached"))
+			require.Equal(t, test.later, len(b.log.Lines("can't be reached")))
 		})
 	}
 }
@@ -306,14 +299,14 @@ func (g panickingGuard) TryBegin(ctx context.Context, id Identity) (Claim, State
 	return g.IdempotencyGuard.TryBegin(ctx, id)
 }
 
-func (g panickingGuard) Lease() time.Duration            { return defaultLease }
+func (g panickingGuard) Lease() time.Duration            { return time.Hour }
 func (g panickingGuard) Complete(context.Context, Claim) { panic("Complete") }
 func (g panickingGuard) Release(context.Context, Claim)  { panic("Release") }
 
-type panickingLog struct{ *logBook }
+type panickingLog struct{ *testkit.Log }
 
 func (l panickingLog) Write([]byte) (int, error) {
-	l.add("the logger panicked")
+	_, _ = l.Log.Write([]byte("the logger panicked"))
 	panic("Write")
 }
 
@@ -342,7 +335,7 @@ func TestNoPanicOfTheUsersCodeEndsTheProcess(t *testing.T) {
 			time.Sleep(time.Second)
 			require.Equal(t, "a:b", b.acked.String())
 			require.Equal(t, "bad", b.dead.String())
-			require.Positive(t, b.log.lines("panicked"))
+			require.Positive(t, len(b.log.Lines("panicked")))
 		})
 	}
 }
@@ -392,7 +385,7 @@ func TestRepeatedRejectionsAreLoggedAtABoundedRate(t *testing.T) {
 		b.Handle = func(context.Context, *message) error { return WithOutcome(errBroken, Reject) }
 		b.consume(t, 4)
 		time.Sleep(10 * time.Minute)
-		require.InDelta(t, 100+10, b.log.lines("reject failed"), 2, "one for each message, and one a minute")
+		require.InDelta(t, 100+10, len(b.log.Lines("reject failed")), 2, "one for each message, and one a minute")
 	})
 }
 
@@ -408,7 +401,7 @@ func TestARepeatedRejectionTakesNoWorker(t *testing.T) {
 		q.deliveries[0].stuck = true
 		r := &Receiver[withDeadLetters]{Logger: s.Logger, Drain: time.Hour}
 		r.Handle = func(context.Context, withDeadLetters) error { return WithOutcome(errBroken, Reject) }
-		ctx, cancel := context.WithTimeout(t.Context(), brokerTimeout*3/2) // during the second Reject
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second*3/2) // during the second Reject
 		defer cancel()
 		require.NoError(t, r.Consume(ctx, 1, func(ctx context.Context) (withDeadLetters, error) {
 			d, err := q.next(ctx)

@@ -1,6 +1,6 @@
 //go:build go1.25
 
-package idem
+package receivertest
 
 import (
 	"context"
@@ -8,9 +8,12 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	. "github.com/idem-go/idem"
 )
 
 type deliveredOften struct {
@@ -38,10 +41,15 @@ func TestAHighDeliveryCountIsLoggedBeforeTheRun(t *testing.T) {
 }
 
 func TestADeliveryCountThatFailuresExplainIsNotLogged(t *testing.T) {
-	var log strings.Builder
-	r := &Receiver[deliveredOften]{Logger: slog.New(slog.NewTextHandler(&log, nil))}
-	r.Handle = func(context.Context, deliveredOften) error { return nil }
-	r.history.Save(ID("a"), failureRecord{runs: 9})
-	require.NoError(t, r.Receive(t.Context(), deliveredOften{NewAutoAck("a", ID), 10}))
-	assert.Empty(t, log.String())
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		r := &Receiver[deliveredOften]{Logger: slog.New(slog.NewTextHandler(&log, nil))}
+		r.Handle = func(context.Context, deliveredOften) error { return errBroken }
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.Error(t, r.Receive(ctx, deliveredOften{NewAutoAck("a", ID), 9}))
+		r.Handle = func(context.Context, deliveredOften) error { return nil }
+		require.NoError(t, r.Receive(t.Context(), deliveredOften{NewAutoAck("a", ID), 10}))
+		assert.NotContains(t, log.String(), "idemstore.Quarantine")
+	})
 }

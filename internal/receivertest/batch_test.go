@@ -1,6 +1,6 @@
 //go:build go1.25
 
-package idem
+package receivertest
 
 import (
 	"bytes"
@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	. "github.com/idem-go/idem"
 )
 
 // batchScene consumes the messages 0 to n-1 with a Batch, and allows each one attempt.
@@ -116,11 +118,16 @@ func TestConcurrencyBoundsBatchesAndRetries(t *testing.T) {
 			running[retry] += n
 			most[retry] = max(most[retry], running[retry])
 		}
-		s := newBatchScene(40, BatchOptions{Size: 2, Concurrency: 3}, func(ctx context.Context, _ []string) error {
-			count(isRetry(ctx), 1)
-			defer count(isRetry(ctx), -1)
+		var seen sync.Map
+		s := newBatchScene(40, BatchOptions{Size: 2, Concurrency: 3}, func(_ context.Context, ids []string) error {
+			var retry bool
+			for _, id := range ids {
+				_, retry = seen.LoadOrStore(id, true)
+			}
+			count(retry, 1)
+			defer count(retry, -1)
 			time.Sleep(time.Second)
-			if isRetry(ctx) {
+			if retry {
 				return nil
 			}
 			return Transient(errBroken)

@@ -1,6 +1,6 @@
 //go:build go1.25
 
-package idem
+package receivertest
 
 import (
 	"context"
@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	. "github.com/idem-go/idem"
 )
 
 // The tests of this file check that only a message's own failures make it a dead letter.
@@ -90,7 +92,7 @@ func TestAFirstDeliveryInheritsNoVerdict(t *testing.T) {
 			return nil
 		}}
 		for range 2 {
-			require.ErrorIs(t, r.Receive(t.Context(), s.delivery("a")), errLost)
+			require.ErrorContains(t, r.Receive(t.Context(), s.delivery("a")), "taken the message back")
 		}
 		require.NoError(t, r.Receive(t.Context(), firstDelivery{s.delivery("a")}))
 	})

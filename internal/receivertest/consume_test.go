@@ -1,6 +1,6 @@
 //go:build go1.25
 
-package idem
+package receivertest
 
 import (
 	"context"
@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	. "github.com/idem-go/idem"
 )
 
 // queue hands out its deliveries one by one, and then io.EOF, or waits if it stays open.

@@ -1,6 +1,6 @@
 //go:build go1.25
 
-package idem
+package receivertest
 
 import (
 	"context"
@@ -13,7 +13,13 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	. "github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
+
+// redeliveryWait is how long a group waits for a message that went back to the broker.
+const redeliveryWait = 35 * time.Second
 
 func TestAMessageIsNotOvertakenByItsGroup(t *testing.T) {
 	for name, leave := range map[string]func(context.Context, *message) error{
@@ -39,7 +45,7 @@ func TestAMessageIsNotOvertakenByItsGroup(t *testing.T) {
 			b.consume(t, 4)
 			time.Sleep(time.Minute)
 			require.Equal(t, "a/1, a/2, a/3", b.acked.String())
-			require.Zero(t, b.log.lines("level=WARN"))
+			require.Zero(t, len(b.log.Lines("level=WARN")))
 		})
 	}
 }
@@ -56,7 +62,7 @@ func TestAGroupGoesOnIfItsMessageWentToAnotherReplica(t *testing.T) {
 		b.consume(t, 2)
 		time.Sleep(redeliveryWait + time.Second)
 		require.Equal(t, "a/2", b.acked.String())
-		require.Equal(t, 1, b.log.lines("group=a queue=orders id=a/1"))
+		require.Equal(t, 1, len(b.log.Lines("group=a queue=orders id=a/1")))
 	})
 }
 
@@ -100,7 +106,7 @@ func TestALossEndsWaitingAtOnceAndARunWhenTheAdapterSaysSo(t *testing.T) {
 		wait, lose := context.WithCancel(t.Context())
 		run, revoke := context.WithCancel(t.Context())
 		q := &queue{deliveries: s.messages("fails", "a/runs", "a/waits")}
-		r := &Receiver[ofPartition]{Logger: s.Logger, Backoff: func(int) time.Duration { return time.Minute }}
+		r := &Receiver[ofPartition]{Logger: s.Logger, MaxAttempts: 2, Backoff: func(int) time.Duration { return time.Minute }}
 		r.Handle = func(ctx context.Context, d ofPartition) error {
 			if d.id.ID != "fails" {
 				<-ctx.Done()
@@ -122,8 +128,11 @@ func TestALossEndsWaitingAtOnceAndARunWhenTheAdapterSaysSo(t *testing.T) {
 		require.NoError(t, <-result)
 		require.Equal(t, 3, done.len())
 		require.Contains(t, s.log.String(), "lost while its handler ran")
-		record, _ := r.history.Load(ID("a/runs"))
-		require.Zero(t, record.counted, "the message is not to blame")
+
+		runs := 0
+		r.Handle = func(context.Context, ofPartition) error { runs++; return errBroken }
+		require.Error(t, r.Receive(t.Context(), ofPartition{s.messages("a/runs")[0], t.Context(), t.Context(), done}))
+		require.Equal(t, r.MaxAttempts, runs, "the run that was ended has used no attempt")
 	})
 }
 
@@ -158,7 +167,7 @@ func TestAGroupWaitsOnceForAllThatArrivedLost(t *testing.T) {
 		warnings int
 	}{"a/4": {redeliveryWait, 1}, "b/1": {}} {
 		simulate(t, last, func(t *testing.T) {
-			start, log := time.Now(), new(logBook)
+			start, log := time.Now(), new(testkit.Log)
 			q := &queue{deliveries: newScene(t).messages("a/1", "a/2", "a/3", last)}
 			r := &Receiver[expiring]{Logger: slog.New(slog.NewTextHandler(log, nil))}
 			r.Handle = func(context.Context, expiring) error { return nil }
@@ -171,7 +180,7 @@ func TestAGroupWaitsOnceForAllThatArrivedLost(t *testing.T) {
 			}))
 			require.Equal(t, want.took, time.Since(start))
 			time.Sleep(time.Minute)
-			require.Equal(t, want.warnings, log.lines("a group goes on"))
+			require.Equal(t, want.warnings, len(log.Lines("a group goes on")))
 		})
 	}
 }
@@ -181,7 +190,7 @@ func TestARevocableRunHasTheDeadlineOfReceive(t *testing.T) {
 		s, end := newScene(t), time.Now().Add(time.Second)
 		ctx, cancel := context.WithDeadline(t.Context(), end)
 		defer cancel()
-		r := &Receiver[ofPartition]{Logger: s.Logger, Handle: func(ctx context.Context, _ ofPartition) error {
+		r := &Receiver[ofPartition]{Logger: s.Logger, MaxAttempts: 2, Handle: func(ctx context.Context, _ ofPartition) error {
 			deadline, _ := ctx.Deadline()
 			assert.Equal(t, end, deadline)
 			<-ctx.Done()

@@ -1,6 +1,6 @@
 //go:build go1.25
 
-package idem
+package receivertest
 
 import (
 	"bytes"
@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	. "github.com/idem-go/idem"
 )
 
 var errBroken = errors.New("broken")
@@ -142,7 +144,7 @@ func TestAHandlerThatEndsItsGoroutineGivesTheMessageBack(t *testing.T) {
 		_ = s.Receive(context.Background(), s.delivery("a"))
 	}()
 	<-done
-	require.Equal(t, "begin: Begun, release, requeue for "+errAbandoned.Error(), s.String())
+	require.Equal(t, "begin: Begun, release, requeue for idem: the handler has ended its goroutine", s.String())
 }
 
 func TestAMessageThatWasAckedIsHandledEvenIfTheHandlerEndsItsGoroutine(t *testing.T) {
@@ -221,13 +223,13 @@ func TestALostDeliveryIsNeitherRunNorSettled(t *testing.T) {
 		s := newScene(t)
 		d := s.delivery("a")
 		d.lose()
-		require.ErrorIs(t, s.Receive(t.Context(), d), errLost)
+		require.ErrorContains(t, s.Receive(t.Context(), d), "taken the message back")
 		require.Empty(t, s.String())
 
 		s = newScene(t, failures(1)...)
 		d = s.delivery("a")
 		s.Backoff = func(int) time.Duration { d.lose(); return time.Second }
-		require.ErrorIs(t, s.Receive(t.Context(), d), errLost)
+		require.ErrorContains(t, s.Receive(t.Context(), d), "taken the message back")
 		require.Equal(t, "begin: Begun, run, release", s.String(), "lost while it rested")
 	})
 }
@@ -255,20 +257,14 @@ func TestAnOldClaimIsBegunAnewBeforeTheNextRun(t *testing.T) {
 // run starts a delivery whose handler runs until finish is called.
 func (s *scene) run(t *testing.T, id string) (finish func(error)) {
 	result, done := make(chan error), make(chan struct{})
-	handle := s.Handle
-	s.Handle = func(context.Context, *delivery) error { s.add("run first"); return <-result }
-	first := s.Receiver.copyFor(s.Handle)
-	s.Handle = handle
+	first := &Receiver[*delivery]{Guard: s.Guard, Logger: s.Logger}
+	first.Handle = func(context.Context, *delivery) error { s.add("run first"); return <-result }
 	go func() {
 		defer close(done)
 		_ = first.Receive(t.Context(), s.delivery(id))
 	}()
 	synctest.Wait()
 	return func(err error) { result <- err; <-done }
-}
-
-func (r *Receiver[D]) copyFor(handle func(context.Context, D) error) *Receiver[D] {
-	return &Receiver[D]{Guard: r.Guard, Handle: handle, Logger: r.Logger}
 }
 
 func TestACopyOfARunningMessageIsHeld(t *testing.T) {
@@ -323,7 +319,7 @@ func TestHoldTimeout(t *testing.T) {
 			s := newScene(t)
 			finish := s.run(t, "a")
 			start := time.Now()
-			require.ErrorIs(t, s.Receive(t.Context(), s.delivery("a")), errHeld)
+			require.ErrorContains(t, s.Receive(t.Context(), s.delivery("a")), "HoldTimeout is over while the message waits")
 			require.Equal(t, 15*time.Minute, time.Since(start))
 			require.Equal(t, "begin: Begun, run first, begin: InFlight, requeue", s.String())
 			finish(nil)
@@ -436,13 +432,15 @@ func TestACallToTheBrokerHasATimeLimit(t *testing.T) {
 // nothing is a delivery that costs nothing.
 type nothing struct {
 	Delivery
+	id      Identity
 	outcome Outcome
 }
 
-func (*nothing) Identity() (Identity, error) { return Identity{}, nil }
-func (*nothing) Lost() bool                  { return false }
-func (d *nothing) Settled() Outcome          { return d.outcome }
-func (d *nothing) Ack(context.Context) error { d.outcome = Ack; return nil }
+func (d *nothing) Identity() (Identity, error)        { return d.id, nil }
+func (*nothing) Lost() bool                           { return false }
+func (*nothing) Requeue(context.Context, error) error { return nil }
+func (d *nothing) Settled() Outcome                   { return d.outcome }
+func (d *nothing) Ack(context.Context) error          { d.outcome = Ack; return nil }
 
 func TestWithoutObserveAMessageAllocatesNothing(t *testing.T) {
 	r := Receiver[*nothing]{Handle: func(context.Context, *nothing) error { return nil }}

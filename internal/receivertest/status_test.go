@@ -1,10 +1,11 @@
 //go:build go1.25
 
-package idem
+package receivertest
 
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"reflect"
 	"testing"
 	"testing/synctest"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	. "github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/semaphore"
 )
 
@@ -58,10 +60,10 @@ func TestOneLinkThatIsDownShowsInTheStatus(t *testing.T) {
 		}
 		require.False(t, b.Status().Consuming)
 		require.Equal(t, errBroken, b.Status().LastError)
-		require.Equal(t, 2, b.log.lines("queue=refunds error=broken"))
+		require.Equal(t, 2, len(b.log.Lines("queue=refunds error=broken")))
 		refunds.Up(t.Context())
 		require.True(t, b.Status().Consuming)
-		require.Equal(t, 1, b.log.lines("consuming again"))
+		require.Equal(t, 1, len(b.log.Lines("consuming again")))
 		orders.Close()
 		refunds.Close()
 		require.False(t, b.Status().Consuming)
@@ -69,14 +71,15 @@ func TestOneLinkThatIsDownShowsInTheStatus(t *testing.T) {
 }
 
 func TestSlowRunsAreLogged(t *testing.T) {
+	const maxSlowLines = 3
 	simulate(t, "while they hang, at a bounded rate", func(t *testing.T) {
 		b := newBroker(t, numbered(50)...)
 		b.Handle = hang
 		b.consume(t, 50)
 		time.Sleep(66 * time.Second)
-		require.Equal(t, maxSlowLines, b.log.lines("duration=1m5s slow_runs=50 queue=orders id="))
+		require.Equal(t, maxSlowLines, len(b.log.Lines("duration=1m5s slow_runs=50 queue=orders id=")))
 		time.Sleep(time.Hour)
-		require.Equal(t, 61*maxSlowLines, b.log.lines("level=WARN"))
+		require.Equal(t, 61*maxSlowLines, len(b.log.Lines("level=WARN")))
 	})
 	for took, want := range map[time.Duration]int{time.Minute: 0, 61 * time.Second: 1, 150 * time.Second: 2} {
 		simulate(t, "under Receive, "+took.String(), func(t *testing.T) {
@@ -85,7 +88,7 @@ func TestSlowRunsAreLogged(t *testing.T) {
 			m, err := b.next(t.Context())
 			require.NoError(t, err)
 			require.NoError(t, b.Receive(t.Context(), m))
-			require.Equal(t, want, b.log.lines("queue=orders id=a"))
+			require.Equal(t, want, len(b.log.Lines("queue=orders id=a")))
 		})
 	}
 	simulate(t, "when they outlive Consume", func(t *testing.T) {
@@ -94,9 +97,9 @@ func TestSlowRunsAreLogged(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		require.NoError(t, b.Consume(ctx, 1, b.next))
-		require.Equal(t, 1, b.log.lines("Drain is over"))
+		require.Equal(t, 1, len(b.log.Lines("Drain is over")))
 		time.Sleep(time.Hour)
-		require.Equal(t, 1, b.log.lines("has been running"))
+		require.Equal(t, 1, len(b.log.Lines("has been running")))
 	})
 }
 
@@ -112,7 +115,7 @@ func TestMaxUnsettled(t *testing.T) {
 			b.consume(t, 16)
 			time.Sleep(10 * time.Second)
 			require.Len(t, b.ready, 500-want.held)
-			require.Equal(t, 1, b.log.lines("nothing is being received: messages that can't run fill "+want.full))
+			require.Equal(t, 1, len(b.log.Lines("nothing is being received: messages that can't run fill "+want.full)))
 		})
 	}
 	simulate(t, "caps the workers, and busy ones are no stall", func(t *testing.T) {
@@ -164,11 +167,14 @@ func TestASkippedDuplicateIsLogged(t *testing.T) {
 }
 
 func TestASkippedDuplicateAllocatesNothing(t *testing.T) {
-	r := Receiver[*AutoAck[string]]{Guard: newBroker(t).Guard, Handle: func(context.Context, *AutoAck[string]) error { return nil }}
-	r.history.Save(ID("another"), failureRecord{runs: 1})
-	d := NewAutoAck("a", ID)
+	r := Receiver[*nothing]{Guard: newBroker(t).Guard, Logger: slog.New(slog.DiscardHandler)}
+	ctx, stop := context.WithCancel(t.Context())
+	r.Handle = func(context.Context, *nothing) error { stop(); return errBroken }
+	require.Error(t, r.Receive(ctx, &nothing{id: ID("failed")}), "the Receiver now has failures to look up")
+	r.Handle = func(context.Context, *nothing) error { return nil }
+	d := &nothing{id: ID("a")}
 	require.Zero(t, testing.AllocsPerRun(1000, func() {
-		d.outcome.Store(uint32(Unsettled))
+		d.outcome = Unsettled
 		_ = r.Receive(context.Background(), d)
 		_, _ = Do(context.Background(), r.Guard, ID("a"), nil)
 	}))
@@ -189,8 +195,8 @@ func TestABacklogThatMovesIsNoStall(t *testing.T) {
 			b.Handle = func(context.Context, *message) error { time.Sleep(1700 * time.Millisecond); return nil }
 			b.consume(t, 16)
 			time.Sleep(10 * time.Minute)
-			require.Equal(t, test.warnings, b.log.lines("level=WARN"))
-			require.Equal(t, test.warnings, b.log.lines("nothing is being received for the idle workers"))
+			require.Equal(t, test.warnings, len(b.log.Lines("level=WARN")))
+			require.Equal(t, test.warnings, len(b.log.Lines("nothing is being received for the idle workers")))
 		})
 	}
 }
@@ -205,7 +211,7 @@ func TestTheHintForASlowRunFitsTheTimeout(t *testing.T) {
 			b.Handle = func(context.Context, *message) error { time.Sleep(70 * time.Second); return nil }
 			b.consume(t, 1)
 			time.Sleep(2 * time.Minute)
-			require.Equal(t, 1, b.log.lines(want))
+			require.Equal(t, 1, len(b.log.Lines(want)))
 		})
 	}
 }
