@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 var errNegative = errors.New("negative")
@@ -67,24 +69,19 @@ func (h *harness) start(ctx context.Context, n int) <-chan Result[int] {
 // enqueue starts a call that has to wait, and returns once it does.
 func (h *harness) enqueue(ctx context.Context, n int) <-chan Result[int] {
 	result := h.start(ctx, n)
-	require.Eventually(h.t, func() bool {
+	testkit.Eventually(h.t, "the call is in the queue", func() bool {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		return len(h.queue) > 0 && h.queue[len(h.queue)-1].item == n
-	}, time.Minute, time.Millisecond)
+	})
 	return result
 }
 
 func (h *harness) expect(items ...int) heldRequest {
 	h.t.Helper()
-	select {
-	case r := <-h.requests:
-		require.Equal(h.t, items, r.items)
-		return r
-	case <-time.After(time.Minute):
-		h.t.Fatalf("no request for %v", items)
-		return heldRequest{}
-	}
+	r := testkit.Receive(h.t, "a request", h.requests)
+	require.Equal(h.t, items, r.items)
+	return r
 }
 
 func TestWaitingCallsShareARequest(t *testing.T) {

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestReceiver(t *testing.T) { receiverSimulation.runRange(t) }
@@ -19,19 +21,19 @@ func TestReceiver(t *testing.T) { receiverSimulation.runRange(t) }
 func TestRelay(t *testing.T) { relaySimulation.runRange(t) }
 
 var (
-	receiverSimulation = simulation{test: "TestReceiver", fixedSeeds: "1-3000", play: playReceivers}
-	relaySimulation    = simulation{test: "TestRelay", fixedSeeds: "1-500", play: playRelays}
+	receiverSimulation = simulation{test: "TestReceiver", fixedSeeds: 3000, play: playReceivers}
+	relaySimulation    = simulation{test: "TestRelay", fixedSeeds: 500, play: playRelays}
 )
 
 // simulation is one system, which each seed gives other settings, messages and faults.
 type simulation struct {
 	test       string
-	fixedSeeds string // run unless IDEM_SEEDS is set
+	fixedSeeds int // in the slow tier; the others run the first of them
 	play       func(*world)
 }
 
 func (s simulation) runRange(t *testing.T) {
-	seeds := cmp.Or(os.Getenv("IDEM_SEEDS"), s.fixedSeeds)
+	seeds := cmp.Or(os.Getenv("IDEM_SEEDS"), fmt.Sprint("1-", s.fixedSeeds/testkit.ByTier(4, 20, 1)))
 	from, to, _ := strings.Cut(seeds, "-")
 	first, firstErr := strconv.ParseUint(from, 10, 63)
 	last, lastErr := strconv.ParseUint(cmp.Or(to, from), 10, 63)

@@ -1,22 +1,22 @@
 // Mutants shows that rules are tested: it breaks each in the source, and a test must then fail.
 // It changes no file.
 //
-//	go run ./test/tools/mutants                        every mutants.txt below the current folder
-//	go run ./test/tools/mutants -run replay idemhttp   one list, and of it the rules that match
-//	go run ./test/tools/mutants -check                 only see that each mutant still applies
+//	go run ./test/tools/mutants LIST…               all rules of the lists
+//	go run ./test/tools/mutants -run replay LIST…   the rules that match
+//	go run ./test/tools/mutants -check LIST…        only see that each mutant still applies
 //
 // In a list, blank lines separate the mutants. Each has its rule, a file, a text that stands once
 // in that file, and its replacement. Both texts may go on over more lines.
 //
 //	A replay is marked.
-//	reply.go
+//	idemhttp/reply.go
 //	test: TestReplay
-//	package: ../test/routers
+//	package: test/routers
 //	- resp.header["Idempotent-Replayed"] = []string{"true"}
 //	+
 //
-// Paths are relative to the list. The line "test:" is optional, and saves time: it is the -run of
-// go test. So is "package:", whose default is the list's folder. A line "package:" between blank
+// Paths begin at the root. The line "test:" is optional, and saves time: it is the -run of
+// go test. So is "package:", whose default is the root. A line "package:" between blank
 // lines changes that default for the rest of the list.
 package main
 
@@ -40,12 +40,12 @@ func main() {
 	}
 }
 
-func run(out io.Writer, dirs []string, pattern string, check bool) error {
+func run(out io.Writer, lists []string, pattern string, check bool) error {
 	only, err := regexp.Compile("(?i)" + pattern)
 	if err != nil {
 		return err
 	}
-	mutants, err := readLists(dirs)
+	mutants, err := readLists(lists)
 	if err != nil {
 		return err
 	}

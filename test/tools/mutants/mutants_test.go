@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const shopTests = `package tests
@@ -21,6 +23,7 @@ func TestBroken(t *testing.T) { t.Fail() }
 `
 
 func TestVerdicts(t *testing.T) {
+	testkit.Slow(t)
 	t.Setenv("GOWORK", "off")
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.CopyFS(".", fstest.MapFS{
@@ -47,9 +50,9 @@ func TestVerdicts(t *testing.T) {
 		{mutant: "- 5", check: true, want: "mutants.txt:3: a mutant needs"},
 		{mutant: "tests: Price\n- 5\n+", check: true, want: `"tests: Price" is neither`},
 	} {
-		require.NoError(t, os.WriteFile(listName, []byte("package: tests\n\nA rule.\nshop.go\n"+c.mutant+"\n"), 0o600))
+		require.NoError(t, os.WriteFile("mutants.txt", []byte("package: tests\n\nA rule.\nshop.go\n"+c.mutant+"\n"), 0o600))
 		var out strings.Builder
-		err := run(&out, nil, c.only, c.check)
+		err := run(&out, []string{"mutants.txt"}, c.only, c.check)
 		assert.Equal(t, c.ok, err == nil, c.want)
 		assert.Contains(t, fmt.Sprint(out.String(), err), c.want)
 	}
