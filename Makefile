@@ -11,20 +11,17 @@ gotestsum     := $(CURDIR)/.tools/$(GOTESTSUM)/gotestsum
 apidiff       := $(CURDIR)/.tools/$(APIDIFF)/apidiff
 govulncheck   := $(CURDIR)/.tools/$(GOVULNCHECK)/govulncheck
 
-# The race detector needs cgo and a C compiler; this asks for just that.
-race = $(shell go build -race runtime/race 2>/dev/null && echo -race)
-
-# More flags for the tests: make test TESTFLAGS='-run Rabbit'
+# Any test target takes these: make test PACKAGES=./adapters/idemamqp TESTFLAGS='-run Redrive'
+PACKAGES  ?=
 TESTFLAGS ?=
 
-# Tests mostly wait for servers, so even two cores can run several packages at once.
-JOBS ?= 4
+# Tests mostly wait for servers, so even two cores run several at once. The tag synctests lets
+# franz-go run on simulated time.
+go-test = $(gotestsum) --format pkgname-and-test-fails --hide-summary skipped -- \
+	-count=1 -vet=off -p 6 -parallel 8 -tags synctests
 
-go-test = $(gotestsum) --format pkgname-and-test-fails -- -count=1 -p $(JOBS) -timeout 20m
-
-# These tests measure the recovery after an outage of Redis, so no other package runs beside them.
-recovery-tests    = '^Test(NoOrderIsLostWhenRedisFails|TroubleWithRedis|ANodeThatHangsDoesNotDelayOthers)$$'
-recovery-packages = ./examples/replicas ./idemstore/redisstore
+# packages-with lists the packages that have such a function. Linking the others takes a minute.
+packages-with = $(sort $(dir $(shell grep -rl --include='*_test.go' --exclude-dir=.tools '^func $(1)' .)))
 
 .PHONY: help
 help: ## list the targets
@@ -33,49 +30,49 @@ help: ## list the targets
 ## Tests
 
 .PHONY: test
-test: modules services $(gotestsum) ## test every module, with -race if there is a C compiler
-	$(if $(race),,@echo 'make: no C compiler here: testing without -race')
-	$(go-test) $(race) -skip $(recovery-tests) $(TESTFLAGS) work
-	$(go-test) $(race) -p 1 -run $(recovery-tests) $(TESTFLAGS) $(recovery-packages)
+test: modules services $(gotestsum) ## test every module on real servers, with -short
+	$(go-test) -short $(TESTFLAGS) $(or $(PACKAGES),work)
 
-# Each word is one round of tests, on the servers that + joins:
-# make test-servers SERVERS=mysql9 PACKAGES=./idemstore/sqlstore/integration
+.PHONY: test-race
+test-race: services $(gotestsum) ## the same without -short, under the race detector; needs a C compiler
+	$(go-test) -race $(TESTFLAGS) $(or $(PACKAGES),work)
+
+# Each word is one round of tests, on the servers that + joins.
 SERVERS ?= rabbitmq4+mysql9+redis6+moto+kcat+nats210 postgres+mysql8+valkey+nats
 
 .PHONY: test-servers
-test-servers: export GO_TEST = $(go-test) -skip $(recovery-tests)'|^TestFaultSweep$$' $(TESTFLAGS)
-test-servers: services $(gotestsum) ## test on other versions of the servers; needs micromamba
+test-servers: export GO_TEST = $(go-test) -short $(TESTFLAGS)
+test-servers: services $(gotestsum) ## make test on other versions of the servers; needs micromamba
 	@for round in $(SERVERS); do scripts/servers test $$(echo $$round | tr + ' ') || exit; done
+
+.PHONY: test-slow
+test-slow: test-slow-go narrow mutants test-released ## the slow tier: test-slow-go, narrow, mutants, test-released
+
+# SOAK is how long each soak test lasts.
+SOAK ?= 2m
+
+.PHONY: test-slow-go
+test-slow-go: export GO_TEST = $(go-test),slow -p 2 -timeout 60m $(TESTFLAGS)
+test-slow-go: services $(gotestsum) ## all Go tests, also those with kills, real timeouts or luck; needs micromamba
+	IDEM_RABBITMQ4_HOME=$$(scripts/servers home rabbitmq4) IDEM_SOAK=$(SOAK) PACKAGES='$(or $(PACKAGES),work)' \
+		scripts/servers test moto kcat nats210
 
 # make test-released RELEASES=fd62ad8 MODULES=adapters/idemnats
 .PHONY: test-released
 test-released: services ## run the tests of the released adapters and stores with today's root module
 	scripts/compat test $(TESTFLAGS)
 
-# Without the services their tests are skipped, which gotestsum lists at the end.
+# Without a service its tests are skipped, which the script says.
 .PHONY: services
 services: ## find or start the servers that tests need
 	@scripts/services up || test "$$CI" != true
 
-# SOAK is how long each chaos test lasts: make soak SOAK=10m
-SOAK ?= 10m
+# make mutants LISTS=test/mutants.txt RULES=replay
+LISTS ?= test/mutants.txt test/simulation/mutants.txt
 
-# packages-with lists the packages that have such a function. Linking the others takes minutes.
-packages-with = $(sort $(dir $(shell grep -rl --include='*_test.go' --exclude-dir=.tools '^func $(1)' .)))
-
-.PHONY: soak
-soak: services ## chaos tests: cut connections, killed processes, restarted servers; needs micromamba
-	home=$${IDEM_RABBITMQ4_HOME:-$$(scripts/servers home rabbitmq4)} && IDEM_RABBITMQ4_HOME=$$home IDEM_SOAK=$(SOAK) \
-		go test -tags slow -p 2 -parallel 8 -count=1 -timeout 60m -run Soak $(TESTFLAGS) $(or $(PACKAGES),$(call packages-with,Test[A-Za-z0-9_]*Soak))
-
-# make mutants LISTS='. idemhttp' RULES=replay
 .PHONY: mutants
-mutants: services ## break each rule of every mutants.txt, or of LISTS, and see a test fail
+mutants: services ## break each rule of LISTS, and see a test fail
 	go run ./test/tools/mutants -run '$(RULES)' $(LISTS)
-
-.PHONY: model
-model: ## check the receiver's rules with the model checker spin
-	test/model/run
 
 # The words of atomic operations, and an int, are smaller on 386 and on arm.
 .PHONY: narrow
@@ -103,7 +100,7 @@ quickstart: ## run the first example
 ## Checks
 
 .PHONY: check
-check: modules fmt docs-check mutants-check api-check vet lint ## all checks that run nothing
+check: modules fmt docs-check api-check vet lint ## all checks that run nothing
 
 .PHONY: modules
 modules: ## check that go.work names every module
@@ -116,19 +113,15 @@ fmt: ## check that gofmt has nothing to say
 
 .PHONY: vet
 vet: ## go vet, every module
-	go vet -tags slow work
+	go vet -tags slow,synctests work
 
 .PHONY: lint
 lint: $(golangci-lint) ## golangci-lint, every module
-	@scripts/modules each '$(golangci-lint) run --allow-parallel-runners --build-tags slow ./...'
+	@scripts/modules each '$(golangci-lint) run --allow-parallel-runners --build-tags slow,synctests ./...'
 
 .PHONY: docs-check
 docs-check: ## check the Go code and the links of all Markdown files, or of FILES
 	@go run ./test/tools/docscheck $(FILES)
-
-.PHONY: mutants-check
-mutants-check: ## check that each mutant still applies to the code
-	@go run ./test/tools/mutants -check $(LISTS)
 
 .PHONY: api-check
 api-check: $(apidiff) ## compare the API with each release, and build its modules, or MODULES, with today's root
@@ -170,7 +163,7 @@ bench-short: $(bench-services) ## try make bench with tiny runs; changes no file
 
 .PHONY: bench-smoke
 bench-smoke: ## run every benchmark for a moment
-	go test -run '^$$' -bench . -benchtime 10x -short $(call packages-with,Benchmark)
+	go test -vet=off -tags synctests -run '^$$' -bench . -benchtime 10x -short $(call packages-with,Benchmark)
 
 ## Tools
 

@@ -5,7 +5,7 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    - cron: "17 5 * * 1" # vulnerabilities are published between commits too
+    - cron: "17 2 * * *" # the slow tier; and vulnerabilities are published between commits too
 
 permissions:
   contents: read
@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-latest
     # A bare Debian with Go, as root: .ci/run installs and starts the rest.
     container: golang:1.26-bookworm
-    timeout-minutes: 60
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v5
         with:
@@ -28,6 +28,9 @@ jobs:
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: bash .ci/run
+        timeout-minutes: 60
+      - if: github.event_name == 'schedule'
+        run: make --keep-going test-slow test-servers
 
   govulncheck:
     runs-on: ubuntu-latest
