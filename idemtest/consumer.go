@@ -34,6 +34,18 @@ type Consumer[D idem.Delivery] struct {
 	// Misconfigure causes a fault that only a person can mend, such as a missing queue. It is
 	// called before Run.
 	Misconfigure func(t testing.TB)
+
+	// The following fields are for [TestRun] only.
+
+	// PublishInOrder is Publish for messages that the broker delivers in this order, also across calls.
+	PublishInOrder func(t testing.TB, ids ...string)
+	// Undelivered returns how many messages the broker has not handed to a consumer.
+	Undelivered func(t testing.TB) int
+	// ShortenDeadline sets an ack deadline that a test can wait for, and returns it. It is called
+	// before Publish and Run.
+	ShortenDeadline func(t testing.TB) time.Duration
+	// Freeze holds back all data on the connections of Run, without closing them, until thaw is called.
+	Freeze func(t testing.TB) (thaw func())
 }
 
 // TestConsumer tests that an adapter follows three rules:
@@ -46,10 +58,7 @@ type Consumer[D idem.Delivery] struct {
 // The checks run in parallel, and each calls newConsumer. A check is skipped if it needs a
 // function that is nil.
 func TestConsumer[D idem.Delivery](t *testing.T, newConsumer func(t testing.TB) Consumer[D]) {
-	for _, c := range []struct {
-		name  string
-		check func(*consumerCheck[D])
-	}{
+	runConsumerChecks(t, newConsumer, []namedCheck[*consumerCheck[D]]{
 		{"requeues drop nothing silently", (*consumerCheck[D]).requeues},
 		{"hold timeouts drop nothing silently", (*consumerCheck[D]).holdTimeouts},
 		{"restarts drop nothing silently", (*consumerCheck[D]).restarts},
@@ -58,12 +67,7 @@ func TestConsumer[D idem.Delivery](t *testing.T, newConsumer func(t testing.TB) 
 		{"an outage is reported and survived", (*consumerCheck[D]).outage},
 		{"an outage at the start is reported", (*consumerCheck[D]).outageAtStart},
 		{"a wrong configuration is reported", (*consumerCheck[D]).misconfigured},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
-			c.check(newConsumerCheck(t, newConsumer(t)))
-		})
-	}
+	})
 }
 
 func (c *consumerCheck[D]) requeues() {
@@ -107,7 +111,7 @@ func (c *consumerCheck[D]) restarts() {
 			ran.Store(true)
 			return errHandler
 		})
-		r.Backoff = func(int) time.Duration { return time.Hour }
+		r.Backoff = longBackoff
 		p := c.start(r)
 		c.await(p, fmt.Sprintf("after %d restarts the message runs or is a dead letter, or an Error is logged", i),
 			func() bool { return ran.Load() || accountedFor() })

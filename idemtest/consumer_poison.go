@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -22,28 +22,20 @@ const poisonHold = 40 * time.Millisecond
 // the broker dead-letters at that limit, Run knows so, and DeadLetters includes those messages.
 // The checks run in parallel, and each calls newConsumer.
 func TestPoison[D idem.Delivery](t *testing.T, newConsumer func(t testing.TB) Consumer[D]) {
-	for _, c := range []struct {
-		name  string
-		check func(*consumerCheck[D])
-	}{
+	runConsumerChecks(t, newConsumer, []namedCheck[*consumerCheck[D]]{
 		{"messages leave after MaxAttempts", (*consumerCheck[D]).poisonFails},
 		{"a rejected message frees its group", (*consumerCheck[D]).poisonRejectedInGroup},
 		{"requeued messages reach the delivery limit", (*consumerCheck[D]).poisonRequeued},
 		{"a requeued message frees its group", (*consumerCheck[D]).poisonRequeuedInGroup},
 		{"hold timeouts reach the delivery limit", (*consumerCheck[D]).poisonHeld},
 		{"an outage makes no dead letter", (*consumerCheck[D]).outageIsNoPoison},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
-			c.check(newConsumerCheck(t, newConsumer(t)))
-		})
-	}
+	})
 }
 
 func (c *consumerCheck[D]) poisonFails() {
 	r := c.receiver(succeed)
 	r.MaxAttempts = 2
-	c.poisonLeaves(r, 20, errHandler)
+	c.poisonLeaves(r, ifShort(6, 20), errHandler)
 }
 
 func (c *consumerCheck[D]) poisonRejectedInGroup() {
@@ -52,7 +44,7 @@ func (c *consumerCheck[D]) poisonRejectedInGroup() {
 
 func (c *consumerCheck[D]) poisonRequeued() {
 	c.needLimit()
-	c.poisonLeaves(c.receiver(succeed), 20, idem.WithOutcome(errHandler, idem.Requeue))
+	c.poisonLeaves(c.receiver(succeed), ifShort(6, 20), idem.WithOutcome(errHandler, idem.Requeue))
 }
 
 func (c *consumerCheck[D]) poisonRequeuedInGroup() {
@@ -62,8 +54,15 @@ func (c *consumerCheck[D]) poisonRequeuedInGroup() {
 
 func (c *consumerCheck[D]) poisonHeld() {
 	c.needLimit()
-	// Only a few, since HoldTimeout also requeues a good message that has to wait.
-	c.poisonLeaves(c.impatientReceiver(succeed), 2, errHandler)
+	r := c.impatientReceiver(succeed)
+	// Without a group, HoldTimeout would also requeue a good message that has to wait.
+	r.Group = func(d D) string {
+		if id := idOf(d); strings.HasPrefix(id, "good") {
+			return id
+		}
+		return ""
+	}
+	c.poisonLeaves(r, 2, errHandler)
 }
 
 func (c *consumerCheck[D]) outageIsNoPoison() {
@@ -95,13 +94,13 @@ func (c *consumerCheck[D]) impatientReceiver(handle func() error) *idem.Receiver
 	r := c.receiver(handle)
 	r.HoldTimeout = poisonHold
 	r.Backoff = func(int) time.Duration { return poisonHold / 2 }
-	r.Group = func(D) string { return "" } // HoldTimeout doesn't apply to a group
+	r.Group = noGroup // HoldTimeout doesn't apply to a group
 	return r
 }
 
 // poisonLeavesGroup puts all messages into one group, which must keep the order of their arrivals.
 func (c *consumerCheck[D]) poisonLeavesGroup(failure error) {
-	var arrived, ran firstSeen
+	var arrived, ran runLog
 	r := c.receiver(succeed)
 	r.Group = func(d D) string {
 		arrived.add(idOf(d))
@@ -113,9 +112,10 @@ func (c *consumerCheck[D]) poisonLeavesGroup(failure error) {
 		return handle(ctx, d)
 	}
 	c.poisonLeaves(r, 1, failure)
-	good := slices.DeleteFunc(arrived.ids, func(id string) bool { return !slices.Contains(ran.ids, id) })
-	if !slices.Equal(ran.ids, good) {
-		c.Fatalf("the group ran as %q; it arrived as %q", ran.ids, good)
+	order := ran.firsts()
+	good := slices.DeleteFunc(arrived.firsts(), func(id string) bool { return !slices.Contains(order, id) })
+	if !slices.Equal(order, good) {
+		c.Fatalf("the group ran as %q; it arrived as %q", order, good)
 	}
 }
 
@@ -136,20 +136,6 @@ func (c *consumerCheck[D]) poisonLeaves(r *idem.Receiver[D], n int, failure erro
 		return slices.Equal(slices.Compact(sorted(c.consumer.DeadLetters(c))), poison)
 	})
 	c.stop(p)
-}
-
-// firstSeen records ids in the order of their first occurrences.
-type firstSeen struct {
-	mu  sync.Mutex
-	ids []string
-}
-
-func (s *firstSeen) add(id string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !slices.Contains(s.ids, id) {
-		s.ids = append(s.ids, id)
-	}
 }
 
 // idOf returns the id of a delivery, or "" if it has none.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // poisonFaults are the ways in which a limitedQueue breaks the rules.
@@ -18,7 +19,7 @@ type poisonFaults struct{ dropsRejected, keepsPoison, hidesLimit bool }
 type limitedQueue struct {
 	poisonFaults
 	ready chan toyMessage
-	dead  adaptertest.List
+	dead  testkit.List
 }
 
 const toyLimit = 3
@@ -74,7 +75,7 @@ func (d *limitedDelivery) BrokerDeadLetters() (enabled, onNextRequeue bool) {
 }
 
 func TestPoisonThatLeaves(t *testing.T) {
-	t.Parallel()
+	adaptertest.Simulate(t)
 	TestPoison(t, func(testing.TB) Consumer[*limitedDelivery] { return newLimitedConsumer(poisonFaults{}) })
 }
 
@@ -96,8 +97,7 @@ func TestWrongPoisonHandlingFails(t *testing.T) {
 			t.Parallel()
 			require.True(t, fails(t, func(t testing.TB) {
 				c := newConsumerCheck(t, newLimitedConsumer(test.faults))
-				c.patience = 250 * time.Millisecond
-				defer func() { c.patience = patience }() // for the cleanups
+				c.patience = time.Second / 2 // the poison is retried all that time
 				test.check(c)
 			}))
 		})

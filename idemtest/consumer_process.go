@@ -26,7 +26,23 @@ type consumerCheck[D idem.Delivery] struct {
 }
 
 func newConsumerCheck[D idem.Delivery](t testing.TB, consumer Consumer[D]) *consumerCheck[D] {
-	return &consumerCheck[D]{TB: t, consumer: consumer, patience: patience, watch: 3 * time.Second, handled: make(map[string]int)}
+	watch := ifShort(500*time.Millisecond, 3*time.Second)
+	return &consumerCheck[D]{TB: t, consumer: consumer, patience: patience, watch: watch, handled: make(map[string]int)}
+}
+
+func runConsumerChecks[D idem.Delivery](t *testing.T, newConsumer func(testing.TB) Consumer[D], checks []namedCheck[*consumerCheck[D]]) {
+	runInParallel(t, func(t *testing.T) *consumerCheck[D] { return newConsumerCheck(t, newConsumer(t)) }, checks)
+}
+
+// workers is the number of workers of each Run.
+const workers = 4
+
+func (c *consumerCheck[D]) newGuard() idem.IdempotencyGuard {
+	guard, err := idem.NewGenerational()
+	if err != nil {
+		c.Fatalf("NewGenerational returned %v", err)
+	}
+	return guard
 }
 
 func succeed() error { return nil }
@@ -75,7 +91,6 @@ func (c *consumerCheck[D]) start(r *idem.Receiver[D]) *process[D] {
 }
 
 func (c *consumerCheck[D]) startUntil(ctx context.Context, r *idem.Receiver[D]) *process[D] {
-	const workers = 4
 	ctx, cancel := context.WithCancel(ctx)
 	p := &process[D]{receiver: r, cancel: cancel, done: make(chan struct{})}
 	go func() {
@@ -128,10 +143,12 @@ func (c *consumerCheck[D]) eventually(want string, holds func() bool) {
 
 func (c *consumerCheck[D]) within(limit time.Duration, want string, holds func() bool) {
 	c.Helper()
-	for start := time.Now(); !holds(); time.Sleep(10 * time.Millisecond) {
+	start := time.Now()
+	for pause := time.Millisecond; !holds(); pause = min(2*pause, short/2) {
 		if time.Since(start) > limit {
 			c.Fatalf("timed out after %v; want: %s", limit, want)
 		}
+		time.Sleep(pause)
 	}
 }
 

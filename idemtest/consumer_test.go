@@ -6,9 +6,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/adapter/adaptertest"
 	"github.com/idem-go/idem/internal/backoff"
 	"github.com/stretchr/testify/require"
 )
@@ -60,7 +60,7 @@ func (a *toyAdapter) run(stopCtx context.Context, r *idem.Receiver[*toyDelivery]
 	defer link.Close()
 	warnOnce := sync.OnceFunc(func() { r.Logger.Warn("down") })
 	err := r.Consume(stopCtx, workers, func(ctx context.Context) (*toyDelivery, error) {
-		for backoff.Sleep(ctx, time.Millisecond) {
+		for backoff.Sleep(ctx, short/5) {
 			switch {
 			case !a.down.Load():
 				if !a.neverUp {
@@ -133,7 +133,7 @@ func (d *toyDelivery) settle(o idem.Outcome) error {
 }
 
 func TestAnAdapterThatFollowsTheRules(t *testing.T) {
-	t.Parallel()
+	adaptertest.Simulate(t)
 	TestConsumer(t, func(testing.TB) Consumer[*toyDelivery] { return newToyConsumer(adapterFaults{}) })
 }
 
@@ -159,12 +159,7 @@ func TestWrongAdaptersFail(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			require.True(t, fails(t, func(t testing.TB) {
-				c := newConsumerCheck(t, newToyConsumer(test.faults))
-				c.patience, c.watch = 500*time.Millisecond, time.Second
-				defer func() { c.patience = patience }() // for the cleanups
-				test.check(c)
-			}))
+			require.True(t, fails(t, func(t testing.TB) { test.check(newConsumerCheck(t, newToyConsumer(test.faults))) }))
 		})
 	}
 }

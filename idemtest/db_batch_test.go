@@ -50,6 +50,7 @@ func TestDBBatchFindsTheNewMessages(t *testing.T) {
 	}), idem.ErrInvalidOption)
 }
 
+// Batches claim in one order, so they wait without a deadlock.
 func TestDBBatchesWaitForEachOther(t *testing.T) {
 	for name, holderResult := range map[string]error{"commit": nil, "rollback": errFull} {
 		t.Run(name, func(t *testing.T) {

@@ -134,6 +134,7 @@ func TestDBUnderAnEndpoint(t *testing.T) {
 	s.assertSold(t, "tea")
 }
 
+// A nested run commits with the run around it.
 func TestDBNestsRuns(t *testing.T) {
 	s := newShop()
 	nested := func(failure error) error {

@@ -54,10 +54,7 @@ type DeadLetterSetup[D idem.Delivery] struct {
 //
 // The checks run in parallel, and each calls open. A check is skipped if it needs a field that is nil.
 func TestDeadLetters[D idem.Delivery](t *testing.T, open func(t testing.TB) DeadLetterSetup[D]) {
-	for _, c := range []struct {
-		name  string
-		check func(*deadLetterCheck[D])
-	}{
+	runDeadLetterChecks(t, open, []namedCheck[*deadLetterCheck[D]]{
 		{"a full dead-letter queue loses nothing", (*deadLetterCheck[D]).full},
 		{"a message stays the same", (*deadLetterCheck[D]).unchanged},
 		{"a group that has handled it skips it", (*deadLetterCheck[D]).otherGroup},
@@ -69,10 +66,5 @@ func TestDeadLetters[D idem.Delivery](t *testing.T, open func(t testing.TB) Dead
 		{"a redrive heeds its limit", (*deadLetterCheck[D]).limitedRedrive},
 		{"a redrive heeds ids and origin", (*deadLetterCheck[D]).selectiveRedrive},
 		{"bad input is an error", (*deadLetterCheck[D]).badInput},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
-			c.check(newDeadLetterCheck(t, open(t)))
-		})
-	}
+	})
 }

@@ -23,14 +23,19 @@ type deadLetterCheck[D idem.Delivery] struct {
 }
 
 func newDeadLetterCheck[D idem.Delivery](t testing.TB, setup DeadLetterSetup[D]) *deadLetterCheck[D] {
-	return &deadLetterCheck[D]{consumerCheck: newConsumerCheck(t, Consumer[D]{}), setup: setup}
+	return &deadLetterCheck[D]{consumerCheck: newConsumerCheck(t, Consumer[D]{Run: setup.Run}), setup: setup}
+}
+
+func runDeadLetterChecks[D idem.Delivery](t *testing.T, open func(testing.TB) DeadLetterSetup[D], checks []namedCheck[*deadLetterCheck[D]]) {
+	runInParallel(t, func(t *testing.T) *deadLetterCheck[D] { return newDeadLetterCheck(t, open(t)) }, checks)
 }
 
 // consumerGroup is a running consumer with a guard. It rejects a message until it is told to accept it.
 type consumerGroup[D idem.Delivery] struct {
 	*process[D]
-	body    func(D) string
-	skipped atomic.Int64
+	body     func(D) string
+	skipped  atomic.Int64
+	rejected atomic.Int64
 
 	mu       sync.Mutex
 	accepted []string
@@ -46,12 +51,8 @@ type sighting struct {
 
 // join starts a consumer group.
 func (c *deadLetterCheck[D]) join(run func(context.Context, *idem.Receiver[D], int) error) *consumerGroup[D] {
-	guard, err := idem.NewGenerational()
-	if err != nil {
-		c.Fatalf("NewGenerational returned %v", err)
-	}
 	g := &consumerGroup[D]{body: c.setup.Body, runs: make(map[string][]sighting)}
-	r := &idem.Receiver[D]{Guard: guard, Handle: g.handle, Observe: g.observe, Logger: slog.New(&c.log)}
+	r := &idem.Receiver[D]{Guard: c.newGuard(), Handle: g.handle, Observe: g.observe, Logger: slog.New(&c.log)}
 	g.process = newConsumerCheck(c.TB, Consumer[D]{Run: run}).start(r)
 	return g
 }
@@ -77,8 +78,11 @@ func (g *consumerGroup[D]) handle(_ context.Context, d D) error {
 }
 
 func (g *consumerGroup[D]) observe(_ context.Context, e idem.Event) {
-	if e.Result == idem.Skipped {
+	switch e.Result {
+	case idem.Skipped:
 		g.skipped.Add(1)
+	case idem.Rejected:
+		g.rejected.Add(1)
 	}
 }
 

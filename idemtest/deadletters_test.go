@@ -5,11 +5,20 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/adapter/adaptertest"
 )
 
 func TestDeadLettersThatFollowTheRules(t *testing.T) {
 	t.Parallel()
-	TestDeadLetters(t, func(t testing.TB) DeadLetterSetup[*topicDelivery] { return newToyDeadLetters(t, letterFaults{}) })
+	TestDeadLetters(t, func(t testing.TB) DeadLetterSetup[*topicDelivery] {
+		return withNetwork(t, newToyDeadLetters(letterFaults{}))
+	})
+}
+
+func TestThoroughRedrives(t *testing.T) {
+	adaptertest.Simulate(t)
+	TestRedrive(t, func(testing.TB) DeadLetterSetup[*topicDelivery] { return newToyDeadLetters(letterFaults{}) })
 }
 
 func TestWrongDeadLettersFail(t *testing.T) {
@@ -26,8 +35,6 @@ func TestWrongDeadLettersFail(t *testing.T) {
 		"another group runs it again":        {letterFaults{changesID: true}, (*check).otherGroup},
 		"it deletes before a refused write":  {letterFaults{deletesFirst: true}, (*check).failedRedrives},
 		"failures use up the delivery limit": {letterFaults{countsLooks: true}, (*check).failedRedrives},
-		"it deletes what isn't confirmed":    {letterFaults{trustsSilence: true}, (*check).cutRequests},
-		"a repeated move runs twice":         {letterFaults{changesID: true}, (*check).cutResponses},
 		"two redrives run it twice":          {letterFaults{changesID: true, overlaps: true}, (*check).concurrentRedrives},
 		"listing uses up the delivery limit": {letterFaults{countsLooks: true}, (*check).listing},
 		"ending a list drops a letter":       {letterFaults{dropsAtBreak: true}, (*check).listing},
@@ -38,18 +45,31 @@ func TestWrongDeadLettersFail(t *testing.T) {
 		"a redrive ignores the filter":       {letterFaults{ignoresMatch: true}, (*check).selectiveRedrive},
 		"skipped letters are deleted":        {letterFaults{dropsSkipped: true}, (*check).selectiveRedrive},
 		"a bad filter is accepted":           {letterFaults{acceptsAny: true}, (*check).badInput},
+		"a refused rejection is requeued":    {letterFaults{requeuesWhenFull: true}, (*check).repeatedRejection},
+		"a redrive chases new letters":       {letterFaults{chases: true}, (*check).redriveEnds},
+		"a redrive ignores its context":      {letterFaults{ignoresCancel: true}, (*check).cancelledRedrive},
+		"a cancelled move keeps its letter":  {letterFaults{keepsAtCancel: true}, (*check).cancelledRedrive},
+		"a redelivery has another id":        {letterFaults{requeuesAsNew: true}, (*check).quarantine},
 		"a missing queue looks empty":        {check: func(c *check) { c.setup.Missing = c.setup.Queue; c.badInput() }},
 		"a list isn't refused":               {check: func(c *check) { c.setup.RefusesList = true; c.listing() }},
 		"a selection isn't refused":          {check: func(c *check) { c.setup.RefusesSelection = true; c.selectiveRedrive() }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			require.True(t, fails(t, func(t testing.TB) {
-				c := newDeadLetterCheck(t, newToyDeadLetters(t, test.faults))
-				c.patience = 250 * time.Millisecond
-				defer func() { c.patience = patience }() // for the cleanups
-				test.check(c)
-			}))
+			require.True(t, fails(t, func(t testing.TB) { test.check(newDeadLetterCheck(t, newToyDeadLetters(test.faults))) }))
 		})
+	}
+}
+
+func TestDeadLettersThatDoNotSurviveACutFail(t *testing.T) {
+	t.Parallel()
+	type check = deadLetterCheck[*topicDelivery]
+	for faults, cut := range map[letterFaults]func(*check){{trustsSilence: true}: (*check).cutRequests, {changesID: true}: (*check).cutResponses} {
+		require.True(t, failsInRealTime(t, func(t testing.TB) {
+			c := newDeadLetterCheck(t, withNetwork(t, newToyDeadLetters(faults)))
+			c.patience = 250 * time.Millisecond
+			defer func() { c.patience = patience }() // for the cleanups
+			cut(c)
+		}), "%+v", faults)
 	}
 }

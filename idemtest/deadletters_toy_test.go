@@ -22,9 +22,10 @@ import (
 
 // letterFaults are the ways in which a toyTopic breaks the rules.
 type letterFaults struct {
-	dropsWhenFull, changesID, dropsHeaders, changesBody, hidesError  bool
-	deletesFirst, trustsSilence, dropsAtBreak, overlaps, countsLooks bool
-	ignoresLimit, ignoresMatch, dropsSkipped, noProgress, acceptsAny bool
+	dropsWhenFull, changesID, dropsHeaders, changesBody, hidesError       bool
+	deletesFirst, trustsSilence, dropsAtBreak, overlaps, countsLooks      bool
+	ignoresLimit, ignoresMatch, dropsSkipped, noProgress, acceptsAny      bool
+	requeuesWhenFull, chases, ignoresCancel, keepsAtCancel, requeuesAsNew bool
 }
 
 // toyTopic is a topic in memory, with two consumer groups and their dead letters.
@@ -39,7 +40,7 @@ type toyTopic struct {
 	dead []idemdlq.Letter
 }
 
-func newToyDeadLetters(t testing.TB, f letterFaults) DeadLetterSetup[*topicDelivery] {
+func newToyDeadLetters(f letterFaults) DeadLetterSetup[*topicDelivery] {
 	topic := &toyTopic{letterFaults: f}
 	topic.moving.Add(2)
 	for i := range topic.groups {
@@ -59,14 +60,19 @@ func newToyDeadLetters(t testing.TB, f letterFaults) DeadLetterSetup[*topicDeliv
 			return func() { topic.full.Store(false) }
 		},
 		Unwritable: func(testing.TB) idemdlq.Queue { return toyQueue{toyTopic: topic, writeErr: errToyDown} },
-		Addr:       echoServer(t),
-		Via: func(t testing.TB, addr string) idemdlq.Queue {
-			conn, err := net.Dial("tcp", addr)
-			require.NoError(t, err)
-			t.Cleanup(func() { conn.Close() })
-			return toyQueue{toyTopic: topic, conn: conn}
-		},
 	}
+}
+
+// withNetwork adds what can't be in a bubble of synctest.
+func withNetwork(t testing.TB, setup DeadLetterSetup[*topicDelivery]) DeadLetterSetup[*topicDelivery] {
+	setup.Addr = echoServer(t)
+	setup.Via = func(t testing.TB, addr string) idemdlq.Queue {
+		conn, err := net.Dial("tcp", addr)
+		require.NoError(t, err)
+		t.Cleanup(func() { conn.Close() })
+		return toyQueue{toyTopic: setup.Queue.(toyQueue).toyTopic, conn: conn}
+	}
+	return setup
 }
 
 // echoServer gives the toy round trips that can be cut.
@@ -100,11 +106,21 @@ func (t *toyTopic) runner(group int) func(context.Context, *idem.Receiver[*topic
 		return r.Consume(ctx, workers, func(ctx context.Context) (*topicDelivery, error) {
 			select {
 			case msg := <-t.groups[group]:
-				return &topicDelivery{toyDelivery: toyDelivery{id: msg.MessageID, apply: func(idem.Outcome) {}}, topic: t, msg: msg}, nil
+				apply := func(o idem.Outcome) { t.settle(group, msg, o) }
+				return &topicDelivery{toyDelivery: toyDelivery{id: msg.MessageID, apply: apply}, topic: t, msg: msg}, nil
 			case <-ctx.Done():
 				return nil, ctx.Err()
 			}
 		})
+	}
+}
+
+func (t *toyTopic) settle(group int, msg idemdlq.Letter, o idem.Outcome) {
+	if t.requeuesAsNew {
+		msg.MessageID = rand.Text()
+	}
+	if o == idem.Requeue {
+		t.groups[group] <- msg
 	}
 }
 
@@ -134,6 +150,8 @@ func (d *topicDelivery) Reject(_ context.Context, cause error) error {
 	switch {
 	case d.refused && d.topic.dropsWhenFull: // it takes the retry for a duplicate
 		return d.settle(idem.Reject)
+	case d.refused && d.topic.requeuesWhenFull:
+		return d.settle(idem.Requeue)
 	case d.topic.full.Load():
 		d.refused = true
 		return errors.New("the queue is full")
@@ -198,19 +216,28 @@ func (q toyQueue) List(_ context.Context, filter idemdlq.Filter) iter.Seq2[idemd
 	}
 }
 
-func (q toyQueue) Redrive(_ context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (int, error) {
+func (q toyQueue) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (int, error) {
 	progress, notFound := adapter.TrackIDs(filter, progress)
 	letters, err := q.selected(filter)
 	if q.overlaps {
 		q.moving.Done()
 		q.moving.Wait()
 	}
-	for moved, l := range letters {
-		if err := q.move(l); err != nil {
+	for moved := 0; moved < len(letters); moved++ {
+		if ctx.Err() != nil && !q.ignoresCancel {
+			if q.keepsAtCancel {
+				q.publish(letters[moved])
+			}
+			return moved, ctx.Err()
+		}
+		if err := q.move(letters[moved]); err != nil {
 			return moved, err
 		}
 		if !q.noProgress {
-			progress(l)
+			progress(letters[moved])
+		}
+		if q.chases && moved == 0 {
+			letters = append(letters[:1], q.letters()...)
 		}
 	}
 	return len(letters), cmp.Or(err, notFound())

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/adapter/adaptertest"
 )
 
 // Broker is what [TestDelivery] needs of a broker: a queue that nobody else uses.
@@ -39,7 +40,9 @@ var errHandler = errors.New("idemtest: the handler failed")
 // TestDelivery tests that deliveries keep the promises of [idem.Delivery]. It calls
 // newBroker for each check. Checks for which the broker has no function are left out.
 func TestDelivery[D idem.Delivery](t *testing.T, newBroker func(t testing.TB) Broker[D]) {
-	can := newBroker(t)
+	var can Broker[D]
+	adaptertest.Check(t, t, func(t *testing.T) { can = newBroker(t) })
+	var checks []namedCheck[*deliveryCheck[D]]
 	for _, c := range []struct {
 		name    string
 		applies bool
@@ -58,11 +61,12 @@ func TestDelivery[D idem.Delivery](t *testing.T, newBroker func(t testing.TB) Br
 		{"only a redelivery is reported as one", implements[D, idem.RedeliveryReporter](), (*deliveryCheck[D]).redelivered},
 	} {
 		if c.applies {
-			t.Run(c.name, func(t *testing.T) {
-				c.check(&deliveryCheck[D]{TB: t, broker: newBroker(t), patience: patience})
-			})
+			checks = append(checks, namedCheck[*deliveryCheck[D]]{c.name, c.check})
 		}
 	}
+	runInTurn(t, func(t *testing.T) *deliveryCheck[D] {
+		return &deliveryCheck[D]{TB: t, broker: newBroker(t)}
+	}, checks)
 }
 
 // implements reports whether D has the optional interface I.
@@ -75,14 +79,13 @@ func implements[D, I any]() bool {
 // deliveryCheck is one check with a broker of its own.
 type deliveryCheck[D idem.Delivery] struct {
 	testing.TB
-	broker   Broker[D]
-	patience time.Duration
+	broker Broker[D]
 }
 
 // next returns the next delivery, which must be of the message with this id.
 func (c *deliveryCheck[D]) next(id string) D {
 	c.Helper()
-	ctx, cancel := context.WithTimeout(c.Context(), c.patience)
+	ctx, cancel := context.WithTimeout(c.Context(), patience)
 	defer cancel()
 	d, err := c.broker.Next(ctx)
 	if err != nil {
@@ -112,7 +115,7 @@ func (c *deliveryCheck[D]) idOf(d D) idem.Identity {
 // nothing fails if another message comes.
 func (c *deliveryCheck[D]) nothing() {
 	c.Helper()
-	ctx, cancel := context.WithTimeout(c.Context(), quiet)
+	ctx, cancel := context.WithTimeout(c.Context(), ifShort(quiet/5, quiet))
 	defer cancel()
 	if d, err := c.broker.Next(ctx); err == nil {
 		c.Fatalf("message %q came again", c.idOf(d).ID)
@@ -226,7 +229,7 @@ func (c *deliveryCheck[D]) lost() {
 	}
 	c.broker.TakeBack(c)
 	for start := time.Now(); !d.Lost(); time.Sleep(time.Millisecond) {
-		if time.Since(start) > c.patience {
+		if time.Since(start) > patience {
 			c.Fatalf("Lost doesn't report that the broker has taken the message back")
 		}
 	}

@@ -2,6 +2,7 @@ package idemtest
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"sync"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/adapter/adaptertest"
 )
 
 // memoryBroker is a queue in memory. Its faults are what an adapter may do wrong.
@@ -36,7 +38,7 @@ type memoryDelivery struct {
 }
 
 func (b *memoryBroker) next(ctx context.Context) (*memoryDelivery, error) {
-	for ; ctx.Err() == nil; time.Sleep(100 * time.Microsecond) {
+	for ; ctx.Err() == nil; time.Sleep(short / 5) {
 		b.mu.Lock()
 		if len(b.queue) > 0 {
 			d := &memoryDelivery{b: b, id: b.queue[0]}
@@ -62,7 +64,7 @@ func (b *memoryBroker) takeBack(testing.TB) {
 
 func (d *memoryDelivery) Identity() (idem.Identity, error) {
 	if d.b.identityChanges {
-		return idem.IDAt(d.id, time.Now().String()), nil
+		return idem.IDAt(d.id, rand.Text()), nil
 	}
 	return idem.IDAt(d.id, "queue"), nil
 }
@@ -138,6 +140,7 @@ func newMemoryBroker(f faults, deadLetters bool) Broker[*memoryDelivery] {
 }
 
 func TestDeliveriesThatKeepTheirPromises(t *testing.T) {
+	adaptertest.Simulate(t)
 	TestDelivery(t, func(testing.TB) Broker[*memoryDelivery] { return newMemoryBroker(faults{}, true) })
 	TestDelivery(t, func(testing.TB) Broker[*memoryDelivery] {
 		return newMemoryBroker(faults{refusesToReject: true}, false)
@@ -164,7 +167,7 @@ func TestWrongDeliveriesFail(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			require.True(t, fails(t, func(t testing.TB) {
-				test.check(&deliveryCheck[*memoryDelivery]{TB: t, broker: newMemoryBroker(test.faults, test.deadLetters), patience: 200 * time.Millisecond})
+				test.check(&deliveryCheck[*memoryDelivery]{TB: t, broker: newMemoryBroker(test.faults, test.deadLetters)})
 			}))
 		})
 	}

@@ -19,9 +19,7 @@ import (
 // destinations. It needn't be empty: the ids are random.
 func TestGuard(t *testing.T, open func(t testing.TB) idem.IdempotencyGuard) {
 	t.Helper()
-	for _, check := range guardChecks {
-		t.Run(check.name, func(t *testing.T) { check.run(newGuardTest(t, open(t))) })
-	}
+	runInTurn(t, func(t *testing.T) *guardTest { return newGuardTest(t, open(t)) }, guardChecks)
 }
 
 // TestGuardExpiry tests that a guard remembers a completed message for at least half the
@@ -84,10 +82,7 @@ func (g *guardTest) is(want idem.State, id idem.Identity, when string) {
 	g.Release(g.ctx, claim)
 }
 
-var guardChecks = []struct {
-	name string
-	run  func(*guardTest)
-}{
+var guardChecks = []namedCheck[*guardTest]{
 	{"a message is in flight until its claim is settled", func(g *guardTest) {
 		id := newIdentity()
 		claim := g.begin(id)

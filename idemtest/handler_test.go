@@ -29,6 +29,7 @@ func (r *reportingTest) Fatalf(format string, args ...any) {
 	runtime.Goexit()
 }
 
+// TestHandler reports a write that survives the failed commit, and a count that misses the handler's writes.
 func TestTestHandler(t *testing.T) {
 	type delivery = *idem.AutoAck[string]
 	var rows int

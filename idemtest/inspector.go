@@ -13,15 +13,10 @@ import (
 // are already there stay.
 func TestInspector(t *testing.T, open func(t *testing.T) idemstore.Inspector) {
 	t.Helper()
-	for _, check := range inspectorChecks {
-		t.Run(check.name, func(t *testing.T) { check.run(newInspectorTest(t, open(t))) })
-	}
+	runInTurn(t, func(t *testing.T) *inspectorTest { return newInspectorTest(t, open(t)) }, inspectorChecks)
 }
 
-var inspectorChecks = []struct {
-	name string
-	run  func(*inspectorTest)
-}{
+var inspectorChecks = []namedCheck[*inspectorTest]{
 	{"only unfinished claims are listed", (*inspectorTest).checkListing},
 	{"pages miss nothing while claims are forgotten", (*inspectorTest).checkPages},
 	{"bad arguments are errors", (*inspectorTest).checkArguments},

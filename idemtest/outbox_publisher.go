@@ -38,15 +38,10 @@ type PublisherSetup struct {
 // promise. Each of them calls open.
 func TestPublisher(t *testing.T, open func(t *testing.T) PublisherSetup) {
 	t.Helper()
-	for _, check := range publisherChecks {
-		t.Run(check.name, func(t *testing.T) { check.run(newPublisherTest(t, open(t))) })
-	}
+	runInTurn(t, func(t *testing.T) *publisherTest { return newPublisherTest(t, open(t)) }, publisherChecks)
 }
 
-var publisherChecks = []struct {
-	name string
-	run  func(*publisherTest)
-}{
+var publisherChecks = []namedCheck[*publisherTest]{
 	{"a message arrives unchanged", (*publisherTest).unchanged},
 	{"a body is any bytes", (*publisherTest).anyBody},
 	{"a batch has a result for each message", (*publisherTest).batch},

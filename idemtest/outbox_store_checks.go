@@ -128,22 +128,23 @@ func (o *outboxTest) runs() {
 }
 
 func (o *outboxTest) pages() {
-	const keys = 1100
+	page := ifShort(100, 1000) // the larger one takes several statements
+	keys := page + page/10
 	var ids []string
 	for i := range 2 * keys {
 		ids = append(ids, fmt.Sprint(i%keys, "/", i/keys))
 	}
 	o.commit(keyed(ids...))
 
-	first := o.scanAll(scanNew, 1000)
+	first := o.scanAll(scanNew, page)
 	o.compareIDs("a scan", first, ids[:keys])
 	o.fail(idemoutbox.Failure{}, first...)
-	o.compareIDs("a scan of retries", o.scanAll(scanRetries, 300), ids[:keys])
+	o.compareIDs("a scan of retries", o.scanAll(scanRetries, 3*page/10), ids[:keys])
 	// The only key that can go on is found among pages of keys that wait.
 	o.delete(first[0])
-	o.compareIDs("a scan", o.scanAll(scanNew, 100), ids[keys:keys+1])
+	o.compareIDs("a scan", o.scanAll(scanNew, page/10), ids[keys:keys+1])
 	o.delete(first...)
-	o.expectStats(keys, 0)
+	o.expectStats(int64(keys), 0)
 }
 
 // scanAll returns the records of all pages, oldest first.

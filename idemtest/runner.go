@@ -15,29 +15,20 @@ import (
 // KeepFailed, doesn't pass: here such work runs again.
 func TestRunner(t *testing.T, open func(t *testing.T) idemstore.Runner) {
 	t.Helper()
-	for _, check := range runnerChecks {
-		t.Run(check.name, func(t *testing.T) { check.run(newRunnerTest(t, open(t))) })
-	}
-}
-
-type runnerCheck struct {
-	name string
-	run  func(*runnerTest)
+	runInTurn(t, func(t *testing.T) *runnerTest { return newRunnerTest(t, open(t)) }, runnerChecks)
 }
 
 // runnerTest is one check's view of a runner.
 type runnerTest struct {
 	testing.TB
 	idemstore.Runner
-	ctx     context.Context
-	later   time.Duration
-	overlap time.Duration // how long work waits for other work, which may be waiting for it
+	ctx context.Context
 }
 
 func newRunnerTest(t testing.TB, r idemstore.Runner) *runnerTest {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
-	return &runnerTest{TB: t, Runner: r, ctx: ctx, later: later, overlap: short}
+	return &runnerTest{TB: t, Runner: r, ctx: ctx}
 }
 
 // work is what a Runner calls.
@@ -84,10 +75,10 @@ func (r *runnerTest) soon(c idemstore.Claim, do work) {
 	r.Helper()
 	var rec *idemstore.Record
 	var err error
-	for end := time.Now().Add(r.later); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(later); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		if rec, err = r.run(c, do); rec == nil && err == nil {
 			return
 		}
 	}
-	r.Fatalf("after %v Run still returns %+v, %v; want the work to be done", r.later, rec, err)
+	r.Fatalf("after %v Run still returns %+v, %v; want the work to be done", later, rec, err)
 }

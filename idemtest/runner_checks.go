@@ -10,7 +10,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 )
 
-var runnerChecks = []runnerCheck{
+var runnerChecks = []namedCheck[*runnerTest]{
 	{"work is done once", func(r *runnerTest) {
 		c := newClaim()
 		r.first(c, returns("result"))
@@ -73,7 +73,7 @@ var runnerChecks = []runnerCheck{
 			}()
 			select {
 			case <-other:
-			case <-time.After(r.overlap): // it may wait for the only connection, or the only writer
+			case <-time.After(short): // it may wait for the only connection, or the only writer
 			}
 			return nil, nil
 		})
@@ -83,7 +83,7 @@ var runnerChecks = []runnerCheck{
 		}
 	}},
 	{"one of many concurrent runs does the work", func(r *runnerTest) {
-		for range 10 {
+		for range ifShort(3, 10) {
 			r.race()
 		}
 	}},

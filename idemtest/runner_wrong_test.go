@@ -150,11 +150,7 @@ func TestEveryWrongRunnerFails(t *testing.T) {
 			runner := tt.runner(&idemstore.ClaimFirst{Store: idemstore.NewMemory()})
 			for _, check := range runnerChecks {
 				if check.name == tt.check {
-					noticed := fails(t, func(t testing.TB) {
-						r := newRunnerTest(t, runner)
-						r.later, r.overlap = 100*time.Millisecond, later
-						check.run(r)
-					})
+					noticed := fails(t, func(t testing.TB) { check.run(newRunnerTest(t, runner)) })
 					assert.True(t, noticed, "%q doesn't notice", check.name)
 				}
 			}

@@ -14,14 +14,7 @@ import (
 // ids are random.
 func TestStore(t *testing.T, open func(t *testing.T) idemstore.Store) {
 	t.Helper()
-	for _, check := range storeChecks {
-		t.Run(check.name, func(t *testing.T) { check.run(newStoreTest(t, open(t))) })
-	}
-}
-
-type storeCheck struct {
-	name string
-	run  func(*storeTest)
+	runInTurn(t, func(t *testing.T) *storeTest { return newStoreTest(t, open(t)) }, storeChecks)
 }
 
 const (
@@ -34,14 +27,13 @@ const (
 type storeTest struct {
 	testing.TB
 	idemstore.Store
-	ctx   context.Context
-	later time.Duration
+	ctx context.Context
 }
 
 func newStoreTest(t testing.TB, s idemstore.Store) *storeTest {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
-	return &storeTest{TB: t, Store: s, ctx: ctx, later: later}
+	return &storeTest{TB: t, Store: s, ctx: ctx}
 }
 
 func newClaim() idemstore.Claim {
@@ -132,14 +124,14 @@ func (s *storeTest) absent(id idemstore.ID) {
 // expired waits until the store has no claim of id any more.
 func (s *storeTest) expired(id idemstore.ID) {
 	s.Helper()
-	for end := time.Now().Add(s.later); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(later); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		if _, found, err := s.Lookup(s.ctx, id); err != nil {
 			s.Fatalf("Lookup returned %v", err)
 		} else if !found {
 			return
 		}
 	}
-	s.Fatalf("a claim for %v is still there after %v", short, s.later)
+	s.Fatalf("a claim for %v is still there after %v", short, later)
 }
 
 // passed waits until a claim that is written now for a short time has expired, and with

@@ -11,7 +11,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 )
 
-var storeChecks = []storeCheck{
+var storeChecks = []namedCheck[*storeTest]{
 	{"Lookup finds a claim as it was written", func(s *storeTest) {
 		c, plain := newClaim(), newClaim()
 		plain.Fingerprint = idemstore.Fingerprint{}
@@ -53,12 +53,12 @@ var storeChecks = []storeCheck{
 		s.running(b)
 	}},
 	{"one of many concurrent claims wins", func(s *storeTest) {
-		for range 20 {
+		for range ifShort(5, 20) {
 			s.race(newClaim())
 		}
 	}},
 	{"one of many concurrent claims wins after the last one has expired", func(s *storeTest) {
-		claims := make([]idemstore.Claim, 10)
+		claims := make([]idemstore.Claim, ifShort(3, 10))
 		for i := range claims {
 			claims[i] = newClaim()
 			s.claim(claims[i], short)
@@ -205,11 +205,14 @@ var storeChecks = []storeCheck{
 	}},
 	{"a fraction of a second counts", func(s *storeTest) {
 		const fraction = 900 * time.Millisecond
-		for range 5 { // a busy machine may stand still for that long, but not each time
-			c := newClaim()
+		for failures := 0; failures < 5 && s.ctx.Err() == nil; {
+			c, start := newClaim(), time.Now()
 			s.claim(c, fraction)
 			if rec, found, _ := s.Lookup(s.ctx, c.ID); found && rec.Left > 0 && rec.Left <= fraction {
 				return
+			}
+			if time.Since(start) < fraction { // else the claim may have expired rightly
+				failures++
 			}
 		}
 		s.Errorf("claims for %v are gone at once, or last longer", fraction)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/adapter/adaptertest"
 )
 
 // recorder is a test whose failures are recorded only.
@@ -23,8 +24,13 @@ type recorder struct {
 func (r *recorder) Errorf(string, ...any) { r.failed.Store(true) }
 func (r *recorder) Fatalf(string, ...any) { r.failed.Store(true); runtime.Goexit() }
 
-// fails reports whether a check fails.
-func fails(t *testing.T, check func(testing.TB)) bool {
+// fails reports whether a check fails, in simulated time.
+func fails(t *testing.T, check func(testing.TB)) (failed bool) {
+	adaptertest.InBubble(t, func(t *testing.T) { failed = failsInRealTime(t, check) })
+	return failed
+}
+
+func failsInRealTime(t *testing.T, check func(testing.TB)) bool {
 	r := &recorder{TB: t}
 	returned := make(chan struct{})
 	go func() {
@@ -291,11 +297,7 @@ func TestEveryWrongStoreFails(t *testing.T) {
 			w.Memory = idemstore.NewMemory()
 			for _, check := range storeChecks {
 				if check.name == tt.check {
-					noticed := fails(t, func(t testing.TB) {
-						s := newStoreTest(t, w)
-						s.later = time.Second
-						check.run(s)
-					})
+					noticed := fails(t, func(t testing.TB) { check.run(newStoreTest(t, w)) })
 					assert.True(t, noticed, "%q doesn't notice", check.name)
 				}
 			}
