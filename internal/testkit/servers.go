@@ -72,6 +72,19 @@ func PostgresSchema(t testing.TB) (schema, dsn string) {
 	return schema, u.String()
 }
 
+// PostgresDatabase is like PostgresSchema, but returns the URL of a whole database. That costs much
+// more, and is for code that uses the schema public.
+func PostgresDatabase(t testing.TB) string {
+	t.Helper()
+	u, err := url.Parse(Postgres.URL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	u.Path = Name()
+	Postgres.create(t, "pgx", "CREATE DATABASE "+u.Path+" TEMPLATE template0", "DROP DATABASE "+u.Path+" WITH (FORCE)")
+	return u.String()
+}
+
 // MySQLDatabase creates a database that is dropped when the test ends. It returns its name and its
 // DSN. The test imports github.com/go-sql-driver/mysql.
 func MySQLDatabase(t testing.TB) (name, dsn string) {
