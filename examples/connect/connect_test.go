@@ -11,13 +11,14 @@ import (
 
 	"connectrpc.com/connect"
 	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/examples/connect/refundpb"
-	"github.com/idem-go/idem/examples/internal/pgtest"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // fixture is the service on a schema of its own, and a gRPC client of it.
@@ -28,7 +29,7 @@ type fixture struct {
 }
 
 func newFixture(t *testing.T) fixture {
-	schema, dsn := pgtest.NewSchema(t)
+	schema, dsn := testkit.PostgresSchema(t)
 	pool, err := pgxpool.New(t.Context(), dsn)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)

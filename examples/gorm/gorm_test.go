@@ -2,22 +2,18 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"testing"
-	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"gorm.io/gorm"
 
 	"github.com/idem-go/idem/adapters/idemamqp"
-	"github.com/idem-go/idem/examples/internal/pgtest"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/sqlstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 type handler = func(context.Context, *idemamqp.Delivery) error
@@ -40,7 +36,7 @@ func TestWithContextLeavesABillForEachAttempt(t *testing.T) {
 // failTwiceAndDuplicate delivers one message twice. The first two attempts fail after the handler
 // has done its writes.
 func failTwiceAndDuplicate(t *testing.T, newHandler func(*billing) handler) *gorm.DB {
-	_, dsn := pgtest.NewSchema(t)
+	_, dsn := testkit.PostgresSchema(t)
 	orm, db, err := open(dsn, 3)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = db.Close() })
@@ -68,8 +64,8 @@ func failTwiceAndDuplicate(t *testing.T, newHandler func(*billing) handler) *gor
 
 func TestServeBillsEachOrderOnceAndRejectsBadOnes(t *testing.T) {
 	const good = 3 * workers
-	_, dsn := pgtest.NewSchema(t)
-	orders, billed := "idem-gorm-"+rand.Text(), "idem-gorm-"+rand.Text()
+	_, dsn := testkit.PostgresSchema(t)
+	orders, billed := testkit.Name(), testkit.Name()
 	ch := declare(t, orders, billed)
 	publish := func(id, body string) {
 		require.NoError(t, ch.PublishWithContext(t.Context(), "", orders, false, false, amqp.Publishing{MessageId: id, Body: []byte(body)}))
@@ -85,26 +81,25 @@ func TestServeBillsEachOrderOnceAndRejectsBadOnes(t *testing.T) {
 	defer stop()
 	served := make(chan error, 1)
 	go func() { served <- serve(ctx, dsn, orders, billed) }()
-	assert.EventuallyWithT(t, func(c *assert.CollectT) {
-		assert.GreaterOrEqual(c, countMessages(c, ch, billed), good) // a relay may publish an event again
-		assert.Equal(c, 3, countMessages(c, ch, orders+".dead"))
-	}, time.Minute, 20*time.Millisecond)
-	stop()
-	require.NoError(t, <-served)
-
 	orm, db, err := open(dsn, 1)
 	require.NoError(t, err)
 	defer db.Close()
+	dead := 0
+	testkit.Eventually(t, "all bills, events and dead letters", func() bool {
+		dead = countMessages(t, ch, orders+".dead")
+		// A relay may publish an event again.
+		return dead >= 3 && countMessages(t, ch, billed) >= good && countRows(t, orm, "bills") >= good
+	})
+	stop()
+	require.NoError(t, <-served)
+	require.Equal(t, 3, dead)
 	require.EqualValues(t, good, countRows(t, orm, "bills"))
 }
 
 // declare makes queues that are deleted when the test ends.
 func declare(t *testing.T, queues ...string) *amqp.Channel {
 	conn, err := dial()
-	if err != nil {
-		uri, _ := amqp.ParseURI(amqpURL)
-		servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", fmt.Sprint(uri.Host, ":", uri.Port), err)
-	}
+	testkit.RabbitMQ.Require(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	ch, err := conn.Channel()
 	require.NoError(t, err)
@@ -118,7 +113,7 @@ func declare(t *testing.T, queues ...string) *amqp.Channel {
 	return ch
 }
 
-func countMessages(t require.TestingT, ch *amqp.Channel, queue string) int {
+func countMessages(t *testing.T, ch *amqp.Channel, queue string) int {
 	q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 	require.NoError(t, err)
 	return q.Messages

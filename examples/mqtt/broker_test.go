@@ -1,30 +1,22 @@
 package main
 
 import (
-	"bufio"
 	"context"
-	"crypto/rand"
-	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/eclipse/paho.golang/packets"
 	"github.com/eclipse/paho.golang/paho"
 	"github.com/stretchr/testify/require"
 
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
-
-const patience = time.Minute
 
 // broker is a Mosquitto of one test. The consumer reaches it through a proxy.
 type broker struct {
@@ -54,46 +46,19 @@ func newBroker(t testing.TB) *broker {
 	return b
 }
 
+// startMosquitto returns when Mosquitto has logged that it is running.
 func startMosquitto(t testing.TB) (addr string) {
-	program, err := exec.LookPath("mosquitto")
-	if err != nil {
-		program, err = exec.LookPath("/usr/sbin/mosquitto")
-	}
-	if err != nil {
-		servers.Missing(t, "mosquitto", "PATH", "PATH and /usr/sbin", err)
-	}
-	for range 5 { // another program may take the port first
-		if addr, err = listenOnFreePort(t, program); err == nil {
-			return addr
-		}
-	}
-	t.Fatal(err)
-	return ""
-}
-
-// listenOnFreePort returns when Mosquitto has logged that it is running, or has ended.
-func listenOnFreePort(t testing.TB, program string) (addr string, err error) {
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, free.Close())
-	config := filepath.Join(t.TempDir(), "mosquitto.conf")
-	settings := fmt.Sprintf("listener %d 127.0.0.1\nallow_anonymous true\nconnection_messages false\n", free.Addr().(*net.TCPAddr).Port)
+	port, config := testkit.FreePort(t), filepath.Join(t.TempDir(), "mosquitto.conf")
+	settings := "listener " + port + " 127.0.0.1\nallow_anonymous true\nconnection_messages false\n"
 	require.NoError(t, os.WriteFile(config, []byte(settings), 0o600))
 
-	cmd := exec.CommandContext(t.Context(), program, "-c", config)
-	stderr, err := cmd.StderrPipe()
-	require.NoError(t, err)
+	var log testkit.Log
+	cmd := exec.CommandContext(t.Context(), testkit.Program(t, "mosquitto"), "-c", config)
+	cmd.Stderr = &log
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() })
-	var logged []string
-	for lines := bufio.NewScanner(stderr); lines.Scan(); {
-		if strings.HasSuffix(lines.Text(), " running") {
-			go func() { _, _ = io.Copy(io.Discard, stderr) }()
-			return free.Addr().String(), nil
-		}
-		logged = append(logged, lines.Text())
-	}
-	return "", fmt.Errorf("mosquitto has ended: %q", logged)
+	log.Await(t, " running\n")
+	return "127.0.0.1:" + port
 }
 
 func (b *broker) newClient(t testing.TB, receive func(*paho.Publish)) *paho.Client {
@@ -101,13 +66,13 @@ func (b *broker) newClient(t testing.TB, receive func(*paho.Publish)) *paho.Clie
 	require.NoError(t, err)
 	client := paho.NewClient(paho.ClientConfig{
 		Conn:          packets.NewThreadSafeConn(socket),
-		PacketTimeout: patience,
+		PacketTimeout: testkit.Patience,
 		OnPublishReceived: []func(paho.PublishReceived) (bool, error){func(p paho.PublishReceived) (bool, error) {
 			receive(p.Packet)
 			return true, nil
 		}},
 	})
-	_, err = client.Connect(t.Context(), &paho.Connect{ClientID: rand.Text(), CleanStart: true})
+	_, err = client.Connect(t.Context(), &paho.Connect{ClientID: testkit.Name(), CleanStart: true})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = client.Disconnect(&paho.Disconnect{}) })
 	return client
@@ -133,7 +98,7 @@ func (b *broker) collectDeadLetters(t testing.TB) {
 
 // deadLetters returns the dead letters once there are n.
 func (b *broker) deadLetters(t testing.TB, n int) (letters []*paho.Publish) {
-	eventually(t, func() bool {
+	testkit.Eventually(t, "the dead letters", func() bool {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		letters = slices.Clone(b.dead)
@@ -147,9 +112,4 @@ func (b *broker) deadIDs(t testing.TB, n int) (ids []string) {
 		ids = append(ids, letter.Properties.User.Get(idProperty))
 	}
 	return ids
-}
-
-func eventually(t testing.TB, condition func() bool) {
-	t.Helper()
-	require.Eventually(t, condition, patience, 5*time.Millisecond)
 }

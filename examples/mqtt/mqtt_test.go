@@ -17,6 +17,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestDelivery(t *testing.T) {
@@ -114,13 +115,13 @@ func TestACutIsReportedWhileAllWorkersAreBusyAndTheRedeliveryIsSkipped(t *testin
 	}
 	b.publish(t, "a", "b", "c")
 	start(t, func(ctx context.Context) error { return Run(ctx, receiver, 1, b.subscription) })
-	eventually(t, func() bool { return runs.Load() == 1 && receiver.Status().Consuming })
+	testkit.Eventually(t, "the first run", func() bool { return runs.Load() == 1 && receiver.Status().Consuming })
 
 	b.proxy.Refuse()
-	eventually(t, func() bool { return !receiver.Status().Consuming })
+	testkit.Eventually(t, "the cut is reported", func() bool { return !receiver.Status().Consuming })
 	close(finish)
 	b.proxy.Restore()
-	eventually(t, func() bool { return runs.Load() == 3 && skipped.Load() == 1 && receiver.Status().Consuming })
+	testkit.Eventually(t, "all are settled", func() bool { return runs.Load() == 3 && skipped.Load() == 1 && receiver.Status().Consuming })
 }
 
 func TestADeadLetterWaitsForASubscriber(t *testing.T) {
@@ -133,7 +134,7 @@ func TestADeadLetterWaitsForASubscriber(t *testing.T) {
 	}}
 	b.publish(t, "a")
 	start(t, func(ctx context.Context) error { return Run(ctx, receiver, 1, b.subscription) })
-	eventually(t, func() bool {
+	testkit.Eventually(t, "the reject has failed", func() bool {
 		return strings.Contains(fmt.Sprint(receiver.Status().LastError), "no session has subscribed")
 	})
 
@@ -187,7 +188,7 @@ func TestConsumeChargesABacklogOnceAndRejectsBadOrders(t *testing.T) {
 	}
 	start(t, func(ctx context.Context) error { return consume(ctx, b.addr, charge) })
 	require.ElementsMatch(t, []string{"poison", ""}, b.deadIDs(t, 2))
-	eventually(t, func() bool {
+	testkit.Eventually(t, "each order is charged once", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		return maps.Equal(want, charges)

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // The rules have their own tests, which Prometheus's promtool runs.
@@ -49,14 +51,7 @@ func TestTheQueriesOfTheDashboardAreValid(t *testing.T) {
 
 func runPromtool(t *testing.T, args ...string) {
 	t.Helper()
-	promtool, err := exec.LookPath("promtool")
-	if err != nil {
-		fail := t.Skip
-		if os.Getenv("CI") == "true" {
-			fail = t.Fatal
-		}
-		fail("promtool MISSING; run scripts/services up")
-	}
+	promtool := testkit.Program(t, "promtool")
 	if out, err := exec.CommandContext(t.Context(), promtool, args...).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}

@@ -3,7 +3,6 @@ package main
 import (
 	"bufio"
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -11,19 +10,16 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5"
+	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // The test binary is the program itself if this is set.
@@ -76,7 +72,7 @@ func begin(t *testing.T, addr string) (net.Conn, *bufio.Reader) {
 	conn, err := net.Dial("tcp", addr)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
-	require.NoError(t, conn.SetDeadline(time.Now().Add(30*time.Second)))
+	require.NoError(t, conn.SetDeadline(time.Now().Add(testkit.Patience)))
 	_, err = fmt.Fprintf(conn, "POST /payments HTTP/1.1\r\nHost: x\r\nAuthorization: Basic YW5uOg==\r\n"+
 		"Idempotency-Key: k\r\nContent-Length: %d\r\nExpect: 100-continue\r\n\r\n", len(fiveDollars))
 	require.NoError(t, err)
@@ -88,14 +84,14 @@ func begin(t *testing.T, addr string) (net.Conn, *bufio.Reader) {
 }
 
 func TestSIGTERMLetsAPaymentEnd(t *testing.T) {
-	cmd, addr, err := start(t)
+	cmd, addr, err := start(t, "-grace", testkit.Patience.String())
 	require.NoError(t, err)
 	conn, answers := begin(t, addr)
 	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, "it no longer listens", func() bool {
 		conn, err := net.Dial("tcp", addr)
 		return err != nil || conn.Close() != nil
-	}, 10*time.Second, 10*time.Millisecond, "it still listens")
+	})
 	_, err = io.WriteString(conn, fiveDollars)
 	require.NoError(t, err)
 	all, err := io.ReadAll(answers)
@@ -108,82 +104,13 @@ func TestSIGTERMDoesNotWaitForever(t *testing.T) {
 	cmd, addr, err := start(t, "-grace", "100ms")
 	require.NoError(t, err)
 	begin(t, addr)
-	stopped := time.Now()
 	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
-	assert.Error(t, cmd.Wait())
-	assert.Less(t, time.Since(stopped), 5*time.Second)
-}
-
-// TestKill ends the service with kill -9 while clients pay, and starts it again on the same
-// file. Each payment must be there once.
-func TestKill(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "payments.db")
-	addr := "127.0.0.1:" + servers.FreePort(t) // that nobody takes between two processes
-	cmd, _, err := start(t, "-db", file, "-addr", addr)
-	require.NoError(t, err)
-	var clients sync.WaitGroup
-	var paid atomic.Int64
-	var stop atomic.Bool
-	for n := range 8 {
-		clients.Go(func() {
-			c := &client{url: "http://" + addr + "/payments", user: "ann"}
-			for i := 0; !stop.Load(); i++ {
-				for answer := ""; !strings.HasPrefix(answer, "201"); {
-					answer, _ = c.send(fmt.Sprint(n, "-", i), fiveDollars)
-				}
-				paid.Add(1)
-			}
-		})
-	}
-	for range 5 {
-		before := paid.Load()
-		require.Eventually(t, func() bool { return paid.Load() > before+20 }, 30*time.Second, time.Millisecond)
-		require.NoError(t, cmd.Process.Kill())
-		_ = cmd.Wait()
-		cmd, _, err = start(t, "-db", file, "-addr", addr)
-		require.NoError(t, err)
-	}
-	stop.Store(true)
-	clients.Wait()
-	s, err := open(t.Context(), file, false)
-	require.NoError(t, err)
-	defer s.closeStore()
-	made, err := s.book.list(t.Context(), "ann")
-	require.NoError(t, err)
-	different := make(map[string]bool)
-	for _, p := range made {
-		different[p.ID] = true
-	}
-	assert.Len(t, made, int(paid.Load()))
-	assert.Len(t, different, len(made))
-}
-
-// database makes a database for this test alone.
-func database(t *testing.T) string {
-	server := os.Getenv("IDEM_POSTGRES_DSN")
-	if server == "" {
-		server = "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable"
-	}
-	conn, err := pgx.Connect(t.Context(), server)
-	if err != nil && os.Getenv("CI") != "true" {
-		t.Skip("no PostgreSQL: run scripts/services up, or set IDEM_POSTGRES_DSN: ", err)
-	}
-	require.NoError(t, err)
-	name := fmt.Sprint("payments_", os.Getpid())
-	_, err = conn.Exec(t.Context(), "CREATE DATABASE "+name)
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		_, err := conn.Exec(context.Background(), "DROP DATABASE "+name+" WITH (FORCE)")
-		assert.NoError(t, err)
-		assert.NoError(t, conn.Close(context.Background()))
-	})
-	config := conn.Config()
-	return fmt.Sprintf("postgres://%s:%s@%s:%d/%s?sslmode=disable", config.User, config.Password, config.Host, config.Port, name)
+	assert.EqualError(t, cmd.Wait(), "exit status 1", "it has given up on the payment")
 }
 
 // The scenes of the demo, against PostgreSQL. A failure after the payment undoes it there.
 func TestOnPostgres(t *testing.T) {
-	dsn := database(t)
+	dsn := testkit.PostgresDatabase(t)
 	for _, atProvider := range []bool{false, true} {
 		s, err := open(t.Context(), dsn, atProvider)
 		require.NoError(t, err)

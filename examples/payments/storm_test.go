@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -18,7 +19,53 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
+
+// TestKill ends the service with kill -9 while clients pay, and starts it again on the same
+// file. Each payment must be there once.
+func TestKill(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "payments.db")
+	addr := "127.0.0.1:" + testkit.FreePort(t) // that nobody takes between two processes
+	cmd, _, err := start(t, "-db", file, "-addr", addr)
+	require.NoError(t, err)
+	var clients sync.WaitGroup
+	var paid atomic.Int64
+	var stop atomic.Bool
+	for n := range 8 {
+		clients.Go(func() {
+			c := &client{url: "http://" + addr + "/payments", user: "ann"}
+			for i := 0; !stop.Load(); i++ {
+				for answer := ""; !strings.HasPrefix(answer, "201"); {
+					answer, _ = c.send(fmt.Sprint(n, "-", i), fiveDollars)
+				}
+				paid.Add(1)
+			}
+		})
+	}
+	for range 5 {
+		before := paid.Load()
+		testkit.Eventually(t, "more payments", func() bool { return paid.Load() > before+20 })
+		require.NoError(t, cmd.Process.Kill())
+		_ = cmd.Wait()
+		cmd, _, err = start(t, "-db", file, "-addr", addr)
+		require.NoError(t, err)
+	}
+	stop.Store(true)
+	clients.Wait()
+	s, err := open(t.Context(), file, false)
+	require.NoError(t, err)
+	defer s.closeStore()
+	made, err := s.book.list(t.Context(), "ann")
+	require.NoError(t, err)
+	different := make(map[string]bool)
+	for _, p := range made {
+		different[p.ID] = true
+	}
+	assert.Len(t, made, int(paid.Load()))
+	assert.Len(t, different, len(made))
+}
 
 // stormLasts is a minute, whatever IDEM_SOAK is.
 const stormLasts = time.Minute
@@ -26,7 +73,7 @@ const stormLasts = time.Minute
 // TestSoak has impatient clients pay while servers are killed and database sessions are
 // ended. Each payment must be made once, and no client may be told of one that wasn't.
 func TestSoak(t *testing.T) {
-	dsn := database(t)
+	dsn := testkit.PostgresDatabase(t)
 	conn, err := pgx.Connect(t.Context(), dsn)
 	require.NoError(t, err)
 	defer conn.Close(context.Background())

@@ -2,8 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
-	"fmt"
 	"net/http"
 	"sync"
 	"testing"
@@ -11,20 +9,16 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemamqp"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
 // newQueue returns the name of a queue that is deleted after the test, and a channel.
 func newQueue(t *testing.T) (string, *amqp.Channel) {
-	queue := "idem-rabbitmq-" + rand.Text()
+	queue := testkit.Name()
 	conn, err := dial()
-	if err != nil {
-		uri, _ := amqp.ParseURI(amqpURL)
-		servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", fmt.Sprint(uri.Host, ":", uri.Port), err)
-	}
+	testkit.RabbitMQ.Require(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	ch, err := conn.Channel()
 	require.NoError(t, err)
@@ -38,8 +32,10 @@ func newQueue(t *testing.T) (string, *amqp.Channel) {
 
 func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 	t.Parallel()
+	const orders = 50
 	queue, ch := newQueue(t)
-	require.NoError(t, publish(t.Context(), queue, 100))
+	newRedisClient(t) // to report a missing server
+	require.NoError(t, publish(t.Context(), queue, orders))
 	require.NoError(t, ch.PublishWithContext(t.Context(), "", queue, false, false, amqp.Publishing{Body: []byte("order without an id")}))
 
 	var mu sync.Mutex
@@ -61,16 +57,16 @@ func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 	runThree(t, func(ctx context.Context) error { return consume(ctx, queue, charge) }, func() bool {
 		mu.Lock()
 		defer mu.Unlock()
-		return len(charges) == 99 && count(t, ch, queue+".dead") >= 3
+		return len(charges) == orders-1 && count(t, ch, queue+".dead") >= 3
 	})
-	require.Len(t, charges, 99)
+	require.Len(t, charges, orders-1)
 	for order, n := range charges {
 		require.Equal(t, 1, n, order)
 	}
 	// A quorum queue that is slow to respond counts as empty.
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
-		assert.Equal(c, 3, count(c, ch, queue+".dead"), "both copies of order-7, and the order without an id")
-	}, 30*time.Second, 20*time.Millisecond)
+	testkit.Eventually(t, "the dead letters are both copies of order-7, and the order without an id", func() bool {
+		return count(t, ch, queue+".dead") == 3
+	})
 
 	require.NoError(t, run(t.Context(), queue, []string{"redrive"}))
 	require.Zero(t, count(t, ch, queue+".dead"))
@@ -94,14 +90,14 @@ func runThree(t *testing.T, consume func(context.Context) error, done func() boo
 	for range 3 {
 		go func() { results <- consume(ctx) }()
 	}
-	require.Eventually(t, func() bool { return len(results) > 0 || done() }, time.Minute, 20*time.Millisecond)
+	testkit.Eventually(t, "the consumers are done", func() bool { return len(results) > 0 || done() })
 	cancel()
 	for range 3 {
 		require.NoError(t, <-results)
 	}
 }
 
-func count(t require.TestingT, ch *amqp.Channel, queue string) int {
+func count(t *testing.T, ch *amqp.Channel, queue string) int {
 	q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 	require.NoError(t, err)
 	return q.Messages

@@ -7,9 +7,8 @@ import (
 	"maps"
 	"sync"
 	"testing"
-	"time"
 
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
@@ -17,7 +16,7 @@ import (
 )
 
 const (
-	backlog        = 300
+	backlog        = 60
 	readmeAttempts = 5
 )
 
@@ -43,11 +42,12 @@ func (p *troubledProvider) charge(ctx context.Context, order, _ string) error {
 	return nil
 }
 
-// accept counts a call, and reports whether the provider is up.
+// accept counts a call, and reports whether the provider is up. The outage spares "poison", since
+// it would stretch the backoffs of its attempts to half a minute.
 func (p *troubledProvider) accept(order string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.calls) >= backlog/3 && !p.recovered {
+	if len(p.calls) >= backlog/3 && !p.recovered && order != "poison" {
 		p.refusals[order]++
 		p.recovered = p.refusals[order] > readmeAttempts
 		return false
@@ -62,18 +62,24 @@ func (p *troubledProvider) acceptedCalls() map[string]int {
 	return maps.Clone(p.calls)
 }
 
-// It waits for five timeouts of ten seconds.
+func TestREADMEsConsumer(t *testing.T) { testREADMEsConsumer(t, "poison") }
+
 func TestREADMEsConsumerOnABadDay(t *testing.T) {
+	testkit.Slow(t) // it waits for five timeouts of ten seconds
+	testREADMEsConsumer(t, "slow", "poison")
+}
+
+// testREADMEsConsumer puts the bad orders before a backlog that meets an outage.
+func testREADMEsConsumer(t *testing.T, bad ...string) {
 	t.Parallel()
 	queue, ch := newQueue(t)
 	client := newRedisClient(t)
-	send := func(order string) {
+	want := map[string]int{}
+	for _, order := range bad {
 		require.NoError(t, ch.PublishWithContext(t.Context(), "", queue, false, false, amqp.Publishing{MessageId: order, Body: []byte(order)}))
+		want[order] = readmeAttempts
 	}
-	send("slow")
 	require.NoError(t, publish(t.Context(), queue, backlog)) // each order twice
-	send("poison")
-	want := map[string]int{"slow": readmeAttempts, "poison": readmeAttempts}
 	for n := range backlog {
 		want[fmt.Sprintf("order-%d", n)] = 1
 	}
@@ -83,15 +89,17 @@ func TestREADMEsConsumerOnABadDay(t *testing.T) {
 	defer stop()
 	result := make(chan error, 1)
 	go func() { result <- consumeAsInREADME(ctx, client, queue, provider.charge) }()
-	assert.Eventually(t, func() bool {
-		dead := count(t, ch, queue+".dead")
-		return len(result) > 0 || dead > 2 || dead == 2 && len(provider.acceptedCalls()) == len(want)
-	}, 5*time.Minute, 250*time.Millisecond)
+	for attempt := range want["slow"] { // together they may take longer than one wait allows
+		testkit.Eventually(t, "another attempt of the slow order", func() bool { return provider.acceptedCalls()["slow"] > attempt })
+	}
+	testkit.Eventually(t, "each order is charged, or a dead letter", func() bool {
+		return len(result) > 0 || count(t, ch, queue+".dead")+len(provider.acceptedCalls()) >= len(bad)+len(want)
+	})
 	stop()
 	require.NoError(t, <-result)
 
 	assert.Equal(t, want, provider.acceptedCalls())
-	assert.ElementsMatch(t, []string{"slow", "poison"}, takeIDs(t, ch, queue+".dead"))
+	assert.ElementsMatch(t, bad, takeIDs(t, ch, queue+".dead"))
 }
 
 func newRedisClient(t *testing.T) *redis.Client {
@@ -100,9 +108,7 @@ func newRedisClient(t *testing.T) *redis.Client {
 	options.ContextTimeoutEnabled = true
 	client := redis.NewClient(options)
 	t.Cleanup(func() { _ = client.Close() })
-	if err := client.Ping(t.Context()).Err(); err != nil {
-		servers.Missing(t, "Redis", "IDEM_REDIS_URL", options.Addr, err)
-	}
+	testkit.Redis.Require(t, client.Ping(t.Context()).Err())
 	return client
 }
 

@@ -1,3 +1,5 @@
+//go:build slow
+
 package main
 
 import (
@@ -15,7 +17,7 @@ import (
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // server is a Redis of the test's own.
@@ -28,10 +30,10 @@ func startRedis(t *testing.T, addr string, args ...string) *server {
 	_, port, err := net.SplitHostPort(addr)
 	require.NoError(t, err)
 	args = append([]string{"--port", port, "--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", "0", "--dir", t.TempDir()}, args...)
-	s := &server{redis.NewClient(&redis.Options{Addr: addr}), exec.Command("redis-server", args...)}
+	s := &server{redis.NewClient(&redis.Options{Addr: addr}), exec.Command(testkit.Program(t, "redis-server"), args...)}
 	require.NoError(t, s.process.Start())
 	t.Cleanup(s.kill)
-	require.Eventually(t, func() bool { return s.Ping(context.Background()).Err() == nil }, 20*time.Second, 10*time.Millisecond)
+	testkit.Eventually(t, "Redis is up", func() bool { return s.Ping(context.Background()).Err() == nil })
 	return s
 }
 
@@ -45,11 +47,11 @@ func (s *server) kill() {
 func startReplica(t *testing.T, addr, of string) *server {
 	_, port, _ := net.SplitHostPort(of)
 	s := startRedis(t, addr, "--replicaof", "127.0.0.1 "+port)
-	require.Eventually(t, func() bool { return s.DBSize(t.Context()).Val() > 0 }, 20*time.Second, 10*time.Millisecond)
+	testkit.Eventually(t, "the replica has the data", func() bool { return s.DBSize(t.Context()).Val() > 0 })
 	return s
 }
 
-func freeAddr(t *testing.T) string { return "127.0.0.1:" + servers.FreePort(t) }
+func freeAddr(t *testing.T) string { return "127.0.0.1:" + testkit.FreePort(t) }
 
 // chargingProcesses returns how many processes have written to the ledgers in dir.
 func chargingProcesses(dir string) int {
@@ -68,9 +70,6 @@ func chargingProcesses(dir string) int {
 
 // Three processes charge customers meanwhile, and are at full speed again two seconds after each outage.
 func TestNoOrderIsLostWhenRedisFails(t *testing.T) {
-	if _, err := exec.LookPath("redis-server"); err != nil {
-		requireServers(t, errMissing)
-	}
 	addr := freeAddr(t)
 	s := startRedis(t, addr)
 	defer func(url string) { redisURL = url }(redisURL)
@@ -90,7 +89,7 @@ func TestNoOrderIsLostWhenRedisFails(t *testing.T) {
 	nextTrouble := time.Now().Add(work)
 	var outages time.Duration // with the time that Redis needs to start again
 	// A process that starts during an outage ends at once.
-	require.Eventually(t, func() bool { return chargingProcesses(ledgers) == replicas }, time.Minute, 50*time.Millisecond)
+	testkit.Eventually(t, "all processes charge", func() bool { return chargingProcesses(ledgers) == replicas })
 	for _, trouble := range []func(){
 		func() { // killed and restarted empty
 			s.kill()

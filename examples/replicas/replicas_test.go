@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // The consumer processes are this test program.
@@ -29,6 +31,7 @@ func requireServers(t testing.TB, err error) {
 }
 
 func TestOnlySharedGuardsChargeEachCustomerOnce(t *testing.T) {
+	testkit.Slow(t)
 	s := faulty
 	s.lease = 5 * time.Second // a process or a store that stalls for longer loses its claims
 	for _, guard := range guards {

@@ -6,11 +6,12 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // Consume passes the values of the topic "orders" to charge, in the group "billing", until ctx ends.
@@ -76,7 +77,7 @@ func produce(t *testing.T, producer *kgo.Client, orders ...string) {
 // often as failures says.
 func runUntil(t *testing.T, cluster *kfake.Cluster, consume Consume, last string, failures map[string]int) (runs []string) {
 	t.Helper()
-	ctx, stop := context.WithTimeout(t.Context(), 40*time.Second)
+	ctx, stop := context.WithTimeout(t.Context(), testkit.Patience)
 	defer stop()
 	require.NoError(t, consume(ctx, cluster.ListenAddrs()[0], func(_ context.Context, value []byte) error {
 		order := string(value)

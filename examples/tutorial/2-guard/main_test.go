@@ -1,9 +1,0 @@
-package main
-
-import (
-	"testing"
-
-	"github.com/idem-go/idem/examples/internal/tutorialtest"
-)
-
-func TestOutputIsAsInTheTutorial(t *testing.T) { tutorialtest.Check(t, main) }
