@@ -110,6 +110,7 @@ func TestTrailersReachTheFirstClient(t *testing.T) {
 	}
 }
 
+// Only irreversible work streams a large response.
 func TestAnswerOverTheLimitFails(t *testing.T) {
 	var text string
 	s := serve(t, func(w http.ResponseWriter, _ *http.Request) {

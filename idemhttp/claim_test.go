@@ -18,6 +18,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 )
 
+// A key with and without quotes is the same.
 func TestValidKeys(t *testing.T) {
 	s := serve(t, nil)
 	long := strings.Repeat("x", 254)
@@ -33,6 +34,7 @@ func TestValidKeys(t *testing.T) {
 	}
 }
 
+// A key is one value of 1 to 255 bytes, and isn't blank.
 func TestInvalidKeys(t *testing.T) {
 	s := serve(t, nil)
 	for _, keys := range [][]string{
@@ -45,6 +47,7 @@ func TestInvalidKeys(t *testing.T) {
 	s.assertRuns(0)
 }
 
+// Another body, method, path or query makes another request.
 func TestAnotherRequestWithTheKey(t *testing.T) {
 	s := serve(t, nil)
 	require.Equal(t, 201, s.post().status)
@@ -85,6 +88,7 @@ func TestFingerprintOfYourOwn(t *testing.T) {
 	assert.Equal(t, replay(201, "run 1"), s.post(body("xbc")), "another version isn't compared")
 }
 
+// A body of unknown length is read up to the limit, and one that is declared too large not at all.
 func TestBodyOverTheLimit(t *testing.T) {
 	s := serve(t, nil, func(s *service) { s.policy.MaxBody = 8 })
 	chunked := func(r *http.Request) { r.ContentLength = -1 }

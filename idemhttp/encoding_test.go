@@ -30,7 +30,7 @@ func writesEncoded(coding, body string) http.HandlerFunc {
 	}
 }
 
-func TestReplayOfACompressedResponse(t *testing.T) {
+func TestReplayIsDecompressedForAClientThatNeedsIt(t *testing.T) {
 	for _, coding := range []string{"gzip", "deflate"} {
 		s := serve(t, writesEncoded(coding, compressed(coding, "paid")))
 		s.post(header("Accept-Encoding", coding))

@@ -128,7 +128,7 @@ func TestOptionalKey(t *testing.T) {
 	assert.Equal(t, refused(401, "no-scope"), s.post(key(), user("")))
 }
 
-func TestNoReplay(t *testing.T) {
+func TestNoReplayStoresNoResponse(t *testing.T) {
 	s := serve(t, nil, func(s *service) { s.policy.NoReplay = true })
 	assert.Equal(t, ran(201, "run 1"), s.post())
 	assert.Equal(t, refused(409, "no-answer"), s.post())
@@ -144,7 +144,7 @@ func TestOtherHeader(t *testing.T) {
 }
 
 // Routers make it easy to put middleware around a group and around its route.
-func TestEndpointAroundItself(t *testing.T) {
+func TestEndpointAroundItselfClaimsOnce(t *testing.T) {
 	s := serve(t, nil)
 	h := s.endpoint.Handler(s.handler)
 	assert.Equal(t, ran(201, "run 1"), send(h, request("/things")))
@@ -167,7 +167,8 @@ func TestPanicUndoesTheWork(t *testing.T) {
 	assert.Equal(t, ran(201, ""), s.post())
 }
 
-// A pretended Runner says what a real one says only when a server fails.
+// A pretended Runner says what a real one says only when a server fails. A response is sent if its
+// work is committed, whatever fails after that, and never if the work was rolled back.
 func TestRunnerErrors(t *testing.T) {
 	lost := errors.New("connection lost")
 	for _, tt := range []struct {

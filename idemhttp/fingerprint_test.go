@@ -40,6 +40,7 @@ func multipartOf(fields string) option {
 	return typedBody(form.FormDataContentType(), text.String())
 }
 
+// The order of one name's values still counts.
 func TestIgnoreFieldOrder(t *testing.T) {
 	const first, reordered = "a=1&a=2&b=3&file=4", "file=4&a=1&b=3&a=2"
 	for name, fields := range map[string]func(string) option{"query": query, "form": urlEncoded, "multipart": multipartOf} {
@@ -64,6 +65,7 @@ func TestIgnoreFieldOrderComparesOtherBodiesWhole(t *testing.T) {
 	}
 }
 
+// Claims from before IgnoreFieldOrder are still compared.
 func TestIgnoreFieldOrderDuringADeployment(t *testing.T) {
 	before := serve(t, nil)
 	after := serve(t, nil, ignoreOrder, func(s *service) { s.store = before.store })

@@ -10,7 +10,7 @@ import (
 	"github.com/idem-go/idem/idemhttp"
 )
 
-func TestResponseThatBreaksOff(t *testing.T) {
+func TestResponseThatBreaksOffIsNotStored(t *testing.T) {
 	breakOff := func(s *service) *service {
 		s.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			assert.NoError(t, s.endpoint.Serve(w, r, func(w http.ResponseWriter, _ *http.Request) error {

@@ -70,6 +70,7 @@ func FuzzAnswer(f *testing.F) {
 	})
 }
 
+// Cookies and credentials are not stored, however their names are spelled.
 func TestStoredHeaders(t *testing.T) {
 	resp := response{status: 200, header: http.Header{"A": {"a", "", "b"}, "B": {""}, "set-cookie": {"s"}, "AUTHORIZATION": {"s"}}}
 	assert.Equal(t, "HTTP/1.1 200 \r\nA: a\r\nA:  \r\nA: b\r\nB:  \r\n\r\n", string(resp.encode()))

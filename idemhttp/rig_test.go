@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -20,6 +19,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // service is an endpoint in front of a handler, with what can be seen of it.
@@ -32,7 +32,7 @@ type service struct {
 
 	handler http.Handler
 	runs    atomic.Int64
-	logs    syncBuffer
+	logs    testkit.Log
 
 	mu     sync.Mutex
 	events []idem.Event
@@ -44,7 +44,7 @@ func serve(t testing.TB, h http.HandlerFunc, changes ...func(*service)) *service
 	s.policy = idemhttp.Policy{
 		Scope:   func(r *http.Request) string { return r.Header.Get("User") },
 		Observe: s.observe,
-		Logger:  slog.New(slog.NewTextHandler(&s.logs, nil)),
+		Logger:  s.logs.Logger(),
 	}
 	for _, change := range changes {
 		change(s)
@@ -153,23 +153,6 @@ func refused(status int, why string) answer { return answer{status, why, false} 
 func (s *service) assertRuns(want int64) {
 	s.t.Helper()
 	assert.Equal(s.t, want, s.runs.Load(), "runs")
-}
-
-type syncBuffer struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (b *syncBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.Write(p)
-}
-
-func (b *syncBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.String()
 }
 
 // runnerFunc is a Runner that claims nothing.

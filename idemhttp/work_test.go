@@ -29,7 +29,7 @@ func writesLarge(status int) http.HandlerFunc {
 	}
 }
 
-func TestLargeResponseOfIrreversibleWork(t *testing.T) {
+func TestIrreversibleWorkIsDoneThoughItsResponseIsTooLargeToStore(t *testing.T) {
 	for name, runner := range map[string]idemstore.Runner{
 		"ClaimFirst": &idemstore.ClaimFirst{Store: idemstore.NewMemory()},
 		"KeepFailed": &idemstore.ClaimFirst{Store: idemstore.NewMemory(), KeepFailed: true},
@@ -54,7 +54,7 @@ func TestLargeFailureRunsAgain(t *testing.T) {
 	s.assertRuns(2)
 }
 
-func TestPanicWhileALargeResponseIsSent(t *testing.T) {
+func TestIrreversibleWorkSurvivesAPanicWhileALargeResponseIsSent(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		writesLarge(201)(w, r)
 		panic(http.ErrAbortHandler)
@@ -118,6 +118,7 @@ func TestTrapsAreLoggedOnce(t *testing.T) {
 	}
 }
 
+// An error without a status rolls the work back.
 func TestServeLeavesAnErrorToItsCaller(t *testing.T) {
 	for _, want := range []error{io.EOF, fmt.Errorf("other work: %w", idemstore.ErrRunning)} {
 		s, w, calls := serve(t, nil), httptest.NewRecorder(), 0

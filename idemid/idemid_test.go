@@ -56,7 +56,8 @@ var formats = map[string]struct {
 	}, messages{
 		`"payment.id": not a JSON object`: {message(`{"payment":{"id":"a"}`), message(`{}{}`), message(`{"payment":[1]}`)},
 		"a string or a number":            {message(`{"payment":{"id":true}}`), message(`{"payment":{"id":{}}}`)},
-		"not valid Unicode":               {message("{\"payment\":{\"id\":\"\xff\"}}"), message(`{"payment":{"id":"\ud800"}}`)},
+		// Decoding could make such ids equal.
+		"not valid Unicode": {message("{\"payment\":{\"id\":\"\xff\"}}"), message(`{"payment":{"id":"\ud800"}}`)},
 	}},
 	"CloudEvents": {idemid.CloudEvents, messages{
 		"5:/shop,2:e1": {
@@ -68,7 +69,7 @@ var formats = map[string]struct {
 			message("avro", "cloudEvents:source=/shop", "cloudEvents:id=e1"),
 		},
 		"7:/audits,2:e1": {message(cloudEvent, "ce_source=/audits", "ce_id=e1")},
-		"":               {{}, message(`{"source":"web","id":"customer"}`)},
+		"":               {{}, message(`{"source":"web","id":"customer"}`)}, // no CloudEvent without a specversion
 	}, messages{
 		"neither may be empty": {message("", "ce_id=e1"), message("", "ce_source=/shop"), message(`{"specversion":"1.0","id":"e1"}`)},
 		"not a JSON object":    {message("avro"), message("[" + cloudEvent + "]")},
@@ -89,6 +90,7 @@ var formats = map[string]struct {
 			message(celeryOnSQS),
 			message(base64.StdEncoding.EncodeToString([]byte(celeryOnSQS))),
 		},
+		// A retry is new work.
 		"4:bill,2:t1,1:2,1:0": {message("", "task=bill", "id=t1", "retries=2"), message(`{"task":"bill","id":"t1","retries":2}`)},
 		"4:bill,2:t1,1:0,1:1": {message("", "task=bill", "id=t1", "replaced_task_nesting=1")},
 		"":                    {message("", "task=bill"), message(`{"id":"customer"}`, "id=customer")},

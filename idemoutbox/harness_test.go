@@ -5,7 +5,6 @@ package idemoutbox
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +13,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // harness is a Store, a broker and a log on synctest's clock, which no database can share.
@@ -30,7 +31,7 @@ type harness struct {
 	expiry  time.Time
 	arrived []string
 	events  []Event
-	log     strings.Builder
+	log     testkit.Log
 }
 
 type row struct {
@@ -53,7 +54,7 @@ func (h *harness) start(r Relay) (stop func()) {
 		r.Publisher = h.broker(func(context.Context, Message) error { return nil })
 	}
 	if r.Logger == nil {
-		r.Logger = slog.New(slog.NewTextHandler(h, nil))
+		r.Logger = h.log.Logger()
 	}
 	if r.Observe == nil {
 		r.Observe = func(_ context.Context, e Event) {
@@ -113,19 +114,11 @@ func (h *harness) observed() (events []string) {
 	return events
 }
 
-func (h *harness) logged(text string) int {
-	defer h.lock()()
-	return strings.Count(h.log.String(), text)
-}
+func (h *harness) logged(text string) int { return len(h.log.Lines(text)) }
 
 func (h *harness) lock() (unlock func()) {
 	h.mu.Lock()
 	return h.mu.Unlock
-}
-
-func (h *harness) Write(p []byte) (int, error) {
-	defer h.lock()()
-	return h.log.Write(p)
 }
 
 func (h *harness) Name() string { return "billing" }

@@ -25,6 +25,7 @@ func (h *harness) slowFor(prefix string, d time.Duration) Publisher {
 	})
 }
 
+// The end of the slow batch wakes the relay, so a2 waits for no poll.
 func TestASlowFirstAttemptDelaysOnlyItsKey(t *testing.T) {
 	simulate(t, func(t *testing.T, h *harness) {
 		h.enqueue("a1", "a2")
@@ -113,6 +114,7 @@ func TestARelayThatPublishesSomethingKeepsItsLease(t *testing.T) {
 	})
 }
 
+// The scan of retries goes on where the last term left it.
 func TestOfferingTheLeaseStarvesNoRetry(t *testing.T) {
 	simulate(t, func(t *testing.T, h *harness) {
 		h.enqueue("a1", "b1", "c1", "d1", "e1", "f1", "g1", "z1")

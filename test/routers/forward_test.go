@@ -16,7 +16,8 @@ import (
 	"github.com/idem-go/idem/idemhttp"
 )
 
-// HandleContext resets gin's context, so the next handler writes straight to the client.
+// HandleContext resets gin's context, so the next handler writes straight to the client. A success
+// that goes past the buffer in this way still commits.
 func TestGinForwards(t *testing.T) {
 	const cut = 0
 	gin.SetMode(gin.TestMode)

@@ -1,21 +1,17 @@
 package routers
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
-	"os"
-	"strings"
 	"sync/atomic"
 	"testing"
 
 	"github.com/gin-gonic/gin"
 	"github.com/go-chi/chi/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
 	"github.com/labstack/echo/v4"
 	"github.com/labstack/echo/v4/middleware"
 	"github.com/stretchr/testify/assert"
@@ -25,27 +21,16 @@ import (
 	"github.com/idem-go/idem/adapters/idemgin"
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/idemstore/pgstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func openDatabase(t *testing.T) (*pgxpool.Pool, *pgstore.Store) {
-	config, err := pgxpool.ParseConfig(cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable"))
-	require.NoError(t, err)
-	schema := "idem_test_" + strings.ToLower(rand.Text())
-	config.ConnConfig.RuntimeParams["search_path"] = schema
-	pool, err := pgxpool.NewWithConfig(t.Context(), config)
+	schema, dsn := testkit.PostgresSchema(t)
+	pool, err := pgxpool.New(t.Context(), dsn)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
-	if err := pool.Ping(t.Context()); err != nil {
-		servers.Missing(t, "PostgreSQL", "IDEM_POSTGRES_DSN", fmt.Sprint(config.ConnConfig.Host, ":", config.ConnConfig.Port), err)
-	}
-	_, err = pool.Exec(t.Context(), "CREATE SCHEMA "+schema+"; CREATE TABLE payments (test text, receipt int UNIQUE INITIALLY DEFERRED);"+
-		"INSERT INTO payments VALUES ('', 1)")
+	_, err = pool.Exec(t.Context(), "CREATE TABLE payments (test text, receipt int UNIQUE INITIALLY DEFERRED); INSERT INTO payments VALUES ('', 1)")
 	require.NoError(t, err)
-	t.Cleanup(func() {
-		_, err := pool.Exec(context.Background(), "DROP SCHEMA "+schema+" CASCADE")
-		assert.NoError(t, err)
-	})
 	store := pgstore.New(pool, pgstore.WithSchema(schema))
 	require.NoError(t, store.Migrate(t.Context()))
 	return pool, store
