@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -21,7 +22,7 @@ import (
 // disturbs both. It fails if the records of a key aren't handled in order.
 func BenchmarkByKey(b *testing.B) {
 	const partitions, keys = 3, 1000
-	c := newCluster(b, partitions)
+	c := newTCPCluster(b, partitions)
 	var records []*kgo.Record
 	perKey, serial := 20, 1000
 	if testing.Short() {
@@ -90,9 +91,15 @@ func BenchmarkAgainstLoop(b *testing.B) {
 	if testing.Short() {
 		backlog = 300
 	}
-	c := newCluster(b, partitions)
-	proxies := c.proxies()
-	proxies.each(func(p *testproxy.Proxy) { p.SetLatency(2 * time.Millisecond) })
+	c := newTCPCluster(b, partitions)
+	proxies := make(map[string]*testproxy.Proxy)
+	for _, address := range c.ListenAddrs() {
+		proxies[address] = testproxy.New(b, address)
+		proxies[address].SetLatency(2 * time.Millisecond)
+	}
+	dialer := kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
+		return c.dial(ctx, network, proxies[address].Addr())
+	})
 	records := make([]*kgo.Record, backlog)
 	for i := range records {
 		records[i] = withID(fmt.Sprint(i), noise(100))
@@ -102,7 +109,7 @@ func BenchmarkAgainstLoop(b *testing.B) {
 	groups := 0
 	newGroup := func() []kgo.Opt {
 		groups++
-		return c.opts(proxies.dialer(), kgo.ConsumerGroup(fmt.Sprint(group, groups)))
+		return c.opts(dialer, kgo.ConsumerGroup(fmt.Sprint(group, groups)))
 	}
 	var run, loop32, loop500 time.Duration // 500 is the Java client's max.poll.records
 	for b.Loop() {

@@ -1,15 +1,15 @@
 package idemkafka
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"flag"
+	"fmt"
 	"log/slog"
 	"net"
 	"slices"
-	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -19,37 +19,77 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/idem-go/idem"
-	"github.com/idem-go/idem/internal/testproxy"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
-func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "6") // a default: the tests mostly wait, so CPUs don't bound them
-	goleak.VerifyTestMain(m)
-}
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
-	patience = 30 * time.Second
-	group    = "billing"
-	topic    = "orders"
-	dead     = "orders.dead"
+	group = "billing"
+	topic = "orders"
+	dead  = "orders.dead"
 )
 
 var errHandler = errors.New("the bank is closed")
+
+// inBubble runs a test on real time, unless synctests_test.go replaces it.
+var inBubble = func(t *testing.T, test func(*testing.T)) { test(t) }
+
+// simulate runs a test in parallel with others. With the build tag synctests its time is simulated.
+func simulate(t *testing.T, test func(*testing.T)) {
+	t.Parallel()
+	inBubble(t, test)
+}
+
+func simulateEach[T any](t *testing.T, cases map[string]T, test func(*testing.T, T)) {
+	each(t, cases, func(t *testing.T, tt T) { inBubble(t, func(t *testing.T) { test(t, tt) }) })
+}
+
+// each runs cases in parallel, on real time. That is needed where a client may read zstd: the
+// finalizer of its decoder closes a channel, which is fatal if the channel belongs to a bubble.
+func each[T any](t *testing.T, cases map[string]T, test func(*testing.T, T)) {
+	t.Parallel()
+	for name, tt := range cases {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, tt)
+		})
+	}
+}
 
 // cluster is a Kafka cluster of three brokers, with a topic and one for dead letters.
 type cluster struct {
 	*kfake.Cluster
 	t        testing.TB
+	dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	producer *kgo.Client
 }
 
+// newCluster returns a cluster on a network in memory, as simulated time needs.
 func newCluster(t testing.TB, partitions int32, opts ...kfake.Opt) *cluster {
 	t.Helper()
-	fake, err := kfake.NewCluster(append([]kfake.Opt{kfake.NumBrokers(3), kfake.SeedTopics(partitions, topic), kfake.SeedTopics(1, dead),
+	var network kfake.VirtualNetwork
+	port := 0
+	listen := func(string, string) (net.Listener, error) {
+		port++
+		return network.Listen("tcp", fmt.Sprint("localhost:", port))
+	}
+	return (&cluster{t: t, dial: network.DialContext}).start(partitions, append(opts, kfake.ListenFn(listen)))
+}
+
+// newTCPCluster is for benchmarks, and for suites with subtests, which testing/synctest doesn't allow.
+func newTCPCluster(t testing.TB, partitions int32, opts ...kfake.Opt) *cluster {
+	t.Helper()
+	return (&cluster{t: t, dial: new(net.Dialer).DialContext}).start(partitions, opts)
+}
+
+func (c *cluster) start(partitions int32, opts []kfake.Opt) *cluster {
+	c.t.Helper()
+	var err error
+	c.Cluster, err = kfake.NewCluster(append([]kfake.Opt{kfake.NumBrokers(3), kfake.SeedTopics(partitions, topic), kfake.SeedTopics(1, dead),
 		kfake.GroupMinSessionTimeout(time.Millisecond)}, opts...)...)
-	require.NoError(t, err)
-	t.Cleanup(fake.Close)
-	c := &cluster{Cluster: fake, t: t}
+	require.NoError(c.t, err)
+	c.t.Cleanup(c.Close)
 	c.producer = c.client(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DefaultProduceTopic(topic))
 	return c
 }
@@ -58,6 +98,7 @@ func (c *cluster) client(opts ...kgo.Opt) *kgo.Client {
 	c.t.Helper()
 	client, err := kgo.NewClient(append([]kgo.Opt{
 		kgo.SeedBrokers(c.ListenAddrs()...),
+		kgo.Dialer(c.dial),
 		kgo.MetadataMinAge(10 * time.Millisecond),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 10 * time.Millisecond }),
 	}, opts...)...)
@@ -122,20 +163,9 @@ func (c *cluster) progress(partition int32) (progress, bool) {
 	return parse(commit.Metadata, c.TopicInfo(topic).TopicID, commit.Offset)
 }
 
-// eventually fails the test if the condition doesn't become true.
-func (c *cluster) eventually(condition func() bool, what string, args ...any) {
-	c.t.Helper()
-	for start := time.Now(); !condition(); time.Sleep(time.Millisecond) {
-		if time.Since(start) > patience {
-			require.FailNow(c.t, "too late", append([]any{what}, args...)...)
-		}
-	}
-}
-
 func (c *cluster) waitForCommit(partition int32, offset int64) {
 	c.t.Helper()
-	c.eventually(func() bool { return c.committed(partition).Offset == offset },
-		"partition %d is to be committed at %d", partition, offset)
+	testkit.Eventually(c.t, fmt.Sprintf("partition %d is to be committed at %d", partition, offset), func() bool { return c.committed(partition).Offset == offset })
 }
 
 // member is a member of the group.
@@ -165,7 +195,7 @@ func (c *cluster) joinWith(client []kgo.Opt, opts ...Option) *member {
 // next returns the next delivery, for tests without a receiver.
 func (m *member) next() *Delivery {
 	m.c.t.Helper()
-	ctx, cancel := context.WithTimeout(m.c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(m.c.t.Context(), testkit.Patience)
 	defer cancel()
 	d, err := m.Next(ctx)
 	require.NoError(m.c.t, err)
@@ -202,7 +232,7 @@ func newGuard(t testing.TB) *idem.Generational {
 func (c *cluster) deadLetters(n int) (letters []*kgo.Record) {
 	c.t.Helper()
 	client := c.client(kgo.ConsumeTopics(dead), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), testkit.Patience)
 	defer cancel()
 	for len(letters) < n && ctx.Err() == nil {
 		letters = append(letters, client.PollFetches(ctx).Records()...)
@@ -211,46 +241,12 @@ func (c *cluster) deadLetters(n int) (letters []*kgo.Record) {
 	return letters
 }
 
-// logged keeps the errors that are logged, with the record that they are about.
-type logged struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (l *logged) Write(line []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(line)
-}
-
-func (l *logged) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
-}
-
-// warnings returns a logger that also keeps warnings, and all attributes.
-func (l *logged) warnings() *slog.Logger {
-	return slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelWarn}))
-}
-
-func (l *logged) logger() *slog.Logger {
-	return slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelError, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
-		if a.Key != slog.MessageKey && a.Key != "record" {
-			return slog.Attr{}
-		}
-		return a
-	}}))
-}
-
-func (l *logged) errors() []string {
-	text := strings.NewReplacer(`msg="`, "", `"`, "").Replace(l.String())
-	return strings.FieldsFunc(text, func(r rune) bool { return r == '\n' })
-}
+// warnings returns a logger that writes warnings and errors to log.
+func warnings(log *testkit.Log) *slog.Logger { return log.LoggerAt(slog.LevelWarn) }
 
 // opts returns the client options of the README, and more.
 func (c *cluster) opts(more ...kgo.Opt) []kgo.Opt {
-	return append([]kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic)}, more...)
+	return append([]kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.Dialer(c.dial), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic)}, more...)
 }
 
 // run calls Run until the test is over, or until stop is called.
@@ -269,32 +265,58 @@ func (c *cluster) run(clientOpts []kgo.Opt, r *Receiver, opts ...Option) (stop f
 	return stop
 }
 
-// proxies stand in front of the brokers, by their addresses.
-type proxies map[string]*testproxy.Proxy
+// wires connect a client with the cluster, and can fail.
+type wires struct {
+	c       *cluster
+	hanging atomic.Bool // requests vanish
 
-func (c *cluster) proxies() proxies {
-	all := make(proxies)
-	for _, address := range c.ListenAddrs() {
-		all[address] = testproxy.New(c.t, address)
-	}
-	return all
+	mu      sync.Mutex // protects what follows
+	conns   []net.Conn
+	refused []string
 }
 
-func (p proxies) dialer() kgo.Opt {
+func (w *wires) dialer() kgo.Opt {
 	return kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, network, p[address].Addr())
+		conn, err := w.c.dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if slices.Contains(w.refused, address) {
+			_ = conn.Close()
+			return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+		}
+		w.conns = append(w.conns, conn)
+		return wire{conn, &w.hanging}, nil
 	})
 }
 
-func (p proxies) each(f func(*testproxy.Proxy)) {
-	for _, proxy := range p {
-		f(proxy)
+// cut closes all connections, and refuses new ones to these brokers.
+func (w *wires) cut(refused ...string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, conn := range w.conns {
+		_ = conn.Close()
 	}
+	w.conns, w.refused = nil, refused
 }
 
-func (p proxies) refuse() (restore func()) {
-	p.each((*testproxy.Proxy).Refuse)
-	return func() { p.each((*testproxy.Proxy).Restore) }
+func (w *wires) refuse() (restore func()) {
+	w.cut(w.c.ListenAddrs()...)
+	return func() { w.cut() }
+}
+
+type wire struct {
+	net.Conn
+	hanging *atomic.Bool
+}
+
+func (w wire) Write(request []byte) (int, error) {
+	if w.hanging.Load() {
+		return len(request), nil
+	}
+	return w.Conn.Write(request)
 }
 
 // size returns how many offsets the first partition of a topic holds.

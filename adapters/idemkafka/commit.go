@@ -56,8 +56,8 @@ func (s *Source) lastCommit() error {
 // commit tells the broker what is settled, with less metadata if the broker's limit is lower than
 // was assumed. It waits for a commit that is under way, which may fail.
 func (s *Source) commit(ctx context.Context) error {
-	s.sending.Lock()
-	defer s.sending.Unlock()
+	s.sending <- struct{}{}
+	defer func() { <-s.sending }()
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	for {

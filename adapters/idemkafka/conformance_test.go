@@ -14,12 +14,13 @@ import (
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/adapter/quarantinetest"
 )
 
 func TestDelivery(t *testing.T) {
 	t.Parallel()
 	idemtest.TestDelivery(t, func(t testing.TB) idemtest.Broker[*Delivery] {
-		c := newCluster(t, 1)
+		c := newTCPCluster(t, 1)
 		m := c.join(WithDeadLetterTopic(dead))
 		return idemtest.Broker[*Delivery]{
 			Publish: func(_ testing.TB, id string) { c.produce(0, "", id) },
@@ -41,7 +42,7 @@ func TestDelivery(t *testing.T) {
 func TestDeliveryWithoutDeadLetters(t *testing.T) {
 	t.Parallel()
 	idemtest.TestDelivery(t, func(t testing.TB) idemtest.Broker[*Delivery] {
-		c := newCluster(t, 1)
+		c := newTCPCluster(t, 1)
 		m := c.join()
 		return idemtest.Broker[*Delivery]{
 			Publish:  func(_ testing.TB, id string) { c.produce(0, "", id) },
@@ -54,15 +55,15 @@ func TestDeliveryWithoutDeadLetters(t *testing.T) {
 func TestConsumer(t *testing.T) {
 	t.Parallel()
 	idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
-		c := newCluster(t, 1)
-		proxies := c.proxies()
+		c := newTCPCluster(t, 1)
+		wires := &wires{c: c}
 		return idemtest.Consumer[*Delivery]{
 			Publish: func(_ testing.TB, ids ...string) { c.produce(0, "", ids...) },
 			Run: func(ctx context.Context, r *Receiver, workers int) error {
-				return Run(ctx, c.opts(proxies.dialer()), r, workers, WithID(HeaderID("id")))
+				return Run(ctx, c.opts(wires.dialer()), r, workers, WithID(HeaderID("id")))
 			},
 			Remaining:    func(testing.TB) int { return c.size(topic) - int(max(0, c.committed(0).Offset)) },
-			Disconnect:   func(testing.TB) func() { return proxies.refuse() },
+			Disconnect:   func(testing.TB) func() { return wires.refuse() },
 			Misconfigure: func(t testing.TB) { require.NoError(t, c.DeleteTopic(topic)) },
 		}
 	})
@@ -71,18 +72,18 @@ func TestConsumer(t *testing.T) {
 func TestPublisher(t *testing.T) {
 	t.Parallel()
 	idemtest.TestPublisher(t, func(t *testing.T) idemtest.PublisherSetup {
-		return newCluster(t, 3, sizeLimit(10_000)).publisherSetup(nil)
+		return newTCPCluster(t, 3, sizeLimit(10_000)).publisherSetup(nil)
 	})
 }
 
 type publishHook = func(context.Context, idemoutbox.Message, *kgo.Record) error
 
 func (c *cluster) publisherSetup(hook publishHook) idemtest.PublisherSetup {
-	proxies, m := c.proxies(), c.join(WithOutboxID())
+	wires, m := &wires{c: c}, c.join(WithOutboxID())
 	return idemtest.PublisherSetup{
-		Publisher: NewPublisher(c.client(proxies.dialer(), kgo.DefaultProduceTopic(dead))).WithHook(hook),
+		Publisher: NewPublisher(c.client(wires.dialer(), kgo.DefaultProduceTopic(dead))).WithHook(hook),
 		Topic:     topic,
-		Outage:    proxies.refuse,
+		Outage:    wires.refuse,
 		Refused:   func(m idemoutbox.Message) idemoutbox.Message { m.Body = noise(20_000); return m },
 		Receive: func(ctx context.Context) (idemoutbox.Message, error) {
 			d, err := m.Next(ctx)
@@ -101,9 +102,10 @@ func (c *cluster) publisherSetup(hook publishHook) idemtest.PublisherSetup {
 }
 
 func TestPublishHook(t *testing.T) {
-	t.Parallel()
-	idemtest.TestPublishHook(t, newCluster(t, 1).publisherSetup, func(r *kgo.Record, name, value string) {
-		r.Headers = append(r.Headers, newHeader(name, value))
+	simulate(t, func(t *testing.T) {
+		idemtest.TestPublishHook(t, newCluster(t, 1).publisherSetup, func(r *kgo.Record, name, value string) {
+			r.Headers = append(r.Headers, newHeader(name, value))
+		})
 	})
 }
 
@@ -113,15 +115,16 @@ func (c *cluster) refuseWrites(name string, err *kerr.Error) (restore func()) {
 }
 
 func TestFullDestination(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	idemtest.TestFullDestination(t, c.publisherSetup(nil), c.refuseWrites(topic, kerr.KafkaStorageError))
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		idemtest.TestFullDestination(t, c.publisherSetup(nil), c.refuseWrites(topic, kerr.KafkaStorageError))
+	})
 }
 
 func TestPoison(t *testing.T) {
 	t.Parallel()
 	idemtest.TestPoison(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
-		c := newCluster(t, 1)
+		c := newTCPCluster(t, 1)
 		return idemtest.Consumer[*Delivery]{
 			Publish: func(_ testing.TB, ids ...string) { c.produce(0, "", ids...) },
 			Run: func(ctx context.Context, r *Receiver, workers int) error {
@@ -135,7 +138,7 @@ func TestPoison(t *testing.T) {
 func TestDeadLetters(t *testing.T) {
 	t.Parallel()
 	idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
-		c := newCluster(t, 1, kfake.NumBrokers(1), kfake.SeedTopics(1, "forbidden"))
+		c := newTCPCluster(t, 1, kfake.NumBrokers(1), kfake.SeedTopics(1, "forbidden"))
 		c.refuseWrites("forbidden", kerr.TopicAuthorizationFailed)
 		runAs := func(group string) func(context.Context, *Receiver, int) error {
 			return func(ctx context.Context, r *Receiver, workers int) error {
@@ -161,10 +164,25 @@ func TestDeadLetters(t *testing.T) {
 			Addr:       c.ListenAddrs()[0],
 			Via: func(_ testing.TB, proxy string) idemdlq.Queue {
 				return NewDeadLetters(c.client(kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) {
-					return (&net.Dialer{}).DialContext(ctx, network, proxy)
+					return c.dial(ctx, network, proxy)
 				})), dead, "")
 			},
 			RefusesSelection: true,
 		}
+	})
+}
+
+func TestQuarantine(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		quarantinetest.Run(t, idemtest.DeadLetterSetup[*Delivery]{
+			Publish: func(_ testing.TB, body string, _ map[string]string) { c.write(kgo.StringRecord(body)) },
+			Run: func(ctx context.Context, r *Receiver, workers int) error {
+				return Run(ctx, c.opts(), r, workers, WithDeadLetterTopic(dead))
+			},
+			Body:  func(d *Delivery) string { return string(d.Record().Value) },
+			Queue: NewDeadLetters(c.producer, dead, ""),
+			Count: func(testing.TB) int { return c.size(dead) },
+		})
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // delivered returns a delivery of this record, without a client.
@@ -84,54 +85,57 @@ func TestTheErrorOfADeadLetterIsShort(t *testing.T) {
 }
 
 func TestRejectEndsWithItsContext(t *testing.T) {
-	t.Parallel()
-	c, asked, answer := newCluster(t, 1), make(chan struct{}), make(chan struct{})
-	defer close(answer)
-	c.produce(0, "", "a")
-	d := c.join(WithDeadLetterTopic(dead)).next()
-	c.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
-		c.DropControl()
-		c.SleepControl(func() { close(asked); <-answer })
-		return nil, nil, false
+	simulate(t, func(t *testing.T) {
+		c, asked, answer := newCluster(t, 1), make(chan struct{}), make(chan struct{})
+		defer close(answer)
+		c.produce(0, "", "a")
+		d := c.join(WithDeadLetterTopic(dead)).next()
+		c.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
+			c.DropControl()
+			c.SleepControl(func() { close(asked); <-answer })
+			return nil, nil, false
+		})
+		ctx, cancel := context.WithCancel(t.Context())
+		rejected := make(chan error)
+		go func() { rejected <- d.Reject(ctx, errHandler) }()
+		<-asked
+		cancel()
+		require.ErrorIs(t, <-rejected, context.Canceled)
+		assert.Equal(t, idem.Unsettled, d.Settled())
 	})
-	ctx, cancel := context.WithCancel(t.Context())
-	rejected := make(chan error)
-	go func() { rejected <- d.Reject(ctx, errHandler) }()
-	<-asked
-	cancel()
-	require.ErrorIs(t, <-rejected, context.Canceled)
-	assert.Equal(t, idem.Unsettled, d.Settled())
 }
 
 func TestNextEndsWithItsContext(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	m := c.join()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
-	defer cancel()
-	_, err := m.Next(ctx)
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	c.produce(0, "", "a")
-	assert.Equal(t, "a", idOf(m.next()))
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		m := c.join()
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+		defer cancel()
+		_, err := m.Next(ctx)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		c.produce(0, "", "a")
+		assert.Equal(t, "a", idOf(m.next()))
+	})
 }
 
 func TestTheNextConsumeGoesOnInOrder(t *testing.T) {
-	t.Parallel()
-	c, runs := newCluster(t, 1), runs{}
-	c.produce(0, "", ids("a", 50)...)
-	m, middle := c.join(), make(chan struct{})
-	stop := m.consume(&Receiver{Handle: func(_ context.Context, d *Delivery) error {
-		if idOf(d) == "a20" {
-			close(middle)
-			return errHandler
-		}
-		return runs.handle(t.Context(), d)
-	}, Backoff: func(int) time.Duration { return time.Hour }})
-	<-middle
-	stop()
-	m.consume(&Receiver{Handle: runs.handle})
-	c.waitForCommit(0, 50)
-	assert.Equal(t, ids("a", 50), runs.all())
+	simulate(t, func(t *testing.T) {
+		c, runs := newCluster(t, 1), runs{}
+		c.produce(0, "", ids("a", 50)...)
+		m, middle := c.join(), make(chan struct{})
+		stop := m.consume(&Receiver{Handle: func(_ context.Context, d *Delivery) error {
+			if idOf(d) == "a20" {
+				close(middle)
+				return errHandler
+			}
+			return runs.handle(t.Context(), d)
+		}, Backoff: func(int) time.Duration { return time.Hour }})
+		<-middle
+		stop()
+		m.consume(&Receiver{Handle: runs.handle})
+		c.waitForCommit(0, 50)
+		assert.Equal(t, ids("a", 50), runs.Items())
+	})
 }
 
 func TestSettlingALostDelivery(t *testing.T) {
@@ -207,34 +211,36 @@ func TestACommitLeavesPartitionsOfOthersAlone(t *testing.T) {
 }
 
 func TestAClientThatIsSetBackIsAnError(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	c.produce(0, "", ids("a", 10)...)
-	m := c.join()
-	m.next()
-	m.client.SetOffsets(map[string]map[int32]kgo.EpochOffset{topic: {0: {Epoch: -1, Offset: 6}}})
-	c.eventually(func() bool { m.mu.Lock(); defer m.mu.Unlock(); return m.err != nil }, "the source is to notice")
-	_, err := m.Next(t.Context())
-	require.EqualError(t, err, "idemkafka: orders/0 went back from offset 10 to 6")
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.produce(0, "", ids("a", 10)...)
+		m := c.join()
+		m.next()
+		m.client.SetOffsets(map[string]map[int32]kgo.EpochOffset{topic: {0: {Epoch: -1, Offset: 6}}})
+		testkit.Eventually(t, "the source is to notice", func() bool { m.mu.Lock(); defer m.mu.Unlock(); return m.err != nil })
+		_, err := m.Next(t.Context())
+		require.EqualError(t, err, "idemkafka: orders/0 went back from offset 10 to 6")
+	})
 }
 
 func TestAPartitionThatComesBackIsFetched(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 2)
-	one := c.join()
-	one.maxAhead = 1000
-	c.produce(0, "", ids("a", 50)...)
-	c.produce(1, "", ids("b", 50)...)
-	d := one.next()
-	paused := func() int { return len(one.client.PauseFetchPartitions(nil)[topic]) }
-	c.eventually(func() bool { return paused() == 2 }, "both partitions are to be paused")
-	two := c.join()
-	c.eventually(func() bool { return two.has() == 1 && paused() == 1 }, "the one that has gone is to be resumed")
-	two.client.Close()
-	require.NoError(t, d.Requeue(t.Context(), nil))
-	one.consume(&Receiver{Handle: (&runs{}).handle})
-	c.waitForCommit(0, 50)
-	c.waitForCommit(1, 50)
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 2)
+		one := c.join()
+		one.maxAhead = 1000
+		c.produce(0, "", ids("a", 50)...)
+		c.produce(1, "", ids("b", 50)...)
+		d := one.next()
+		paused := func() int { return len(one.client.PauseFetchPartitions(nil)[topic]) }
+		testkit.Eventually(t, "both partitions are to be paused", func() bool { return paused() == 2 })
+		two := c.join()
+		testkit.Eventually(t, "the one that has gone is to be resumed", func() bool { return two.has() == 1 && paused() == 1 })
+		two.client.Close()
+		require.NoError(t, d.Requeue(t.Context(), nil))
+		one.consume(&Receiver{Handle: (&runs{}).handle})
+		c.waitForCommit(0, 50)
+		c.waitForCommit(1, 50)
+	})
 }
 
 // A broker names the topics of commits, or from version 10 of the request on, only their IDs.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -19,18 +18,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
-	"github.com/idem-go/idem/internal/testproxy"
+	"github.com/idem-go/idem/internal/testkit"
 )
-
-// together runs subtests that mostly wait, all at once however few CPUs there are.
-func together[T any](t *testing.T, cases map[string]T, test func(*testing.T, T)) {
-	t.Helper()
-	var running sync.WaitGroup
-	for name, tt := range cases {
-		running.Go(func() { t.Run(name, func(t *testing.T) { test(t, tt) }) })
-	}
-	running.Wait()
-}
 
 var withSASL = []kfake.Opt{kfake.EnableSASL(), kfake.Superuser("PLAIN", "billing", "secret")}
 
@@ -50,8 +39,7 @@ func only(opts ...kgo.Opt) func(*cluster) []kgo.Opt {
 }
 
 func TestWhatOnlyAPersonCanMendEndsRun(t *testing.T) {
-	t.Parallel()
-	together(t, map[string]misconfiguration{
+	simulateEach(t, map[string]misconfiguration{
 		"password": {"SASL_AUTHENTICATION_FAILED", withSASL, func(c *cluster) []kgo.Opt {
 			// kfake would only close the connection, where a broker responds.
 			c.ControlKey(int16(kmsg.SASLAuthenticate), func(req kmsg.Request) (kmsg.Response, error, bool) {
@@ -73,17 +61,16 @@ func TestWhatOnlyAPersonCanMendEndsRun(t *testing.T) {
 			return []kgo.Opt{kgo.ConsumeResetOffset(kgo.NoResetOffset())}
 		}},
 	}, func(t *testing.T, tt misconfiguration) {
-		c, log := newCluster(t, 1, tt.cluster...), &logged{}
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		c, log := newCluster(t, 1, tt.cluster...), &testkit.Log{}
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 		defer cancel()
-		require.ErrorContains(t, Run(ctx, c.opts(tt.prepare(c)...), &Receiver{Handle: succeed, Logger: log.warnings()}, 1), tt.want)
+		require.ErrorContains(t, Run(ctx, c.opts(tt.prepare(c)...), &Receiver{Handle: succeed, Logger: warnings(log)}, 1), tt.want)
 		assert.LessOrEqual(t, strings.Count(log.String(), "\n"), 2)
 	})
 }
 
 func TestWhatMayPassIsLoggedAndShowsInTheStatus(t *testing.T) {
-	t.Parallel()
-	together(t, map[string]misconfiguration{
+	simulateEach(t, map[string]misconfiguration{
 		"no SASL":                        {"SASL", withSASL, only()},
 		"password refused by hanging up": {"credentials", withSASL, only(password("wrong"))},
 		"misspelt topic":                 {"UNKNOWN_TOPIC_OR_PARTITION", nil, only(kgo.ConsumeTopics("odrers"))},
@@ -92,142 +79,146 @@ func TestWhatMayPassIsLoggedAndShowsInTheStatus(t *testing.T) {
 			return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
 		}))},
 		"hanging brokers": {"no broker has responded", nil, func(c *cluster) []kgo.Opt {
-			proxies := c.proxies()
-			proxies.each((*testproxy.Proxy).Freeze)
-			return []kgo.Opt{proxies.dialer()}
+			wires := &wires{c: c}
+			wires.hanging.Store(true)
+			return []kgo.Opt{wires.dialer()}
 		}},
 		"unreachable leader": {"the leader of orders/0", nil, func(c *cluster) []kgo.Opt {
-			proxies, coordinator := c.proxies(), c.CoordinatorFor(group)
+			wires, coordinator := &wires{c: c}, c.CoordinatorFor(group)
 			leader := (coordinator + 1) % 3
 			require.NoError(c.t, c.MoveTopicPartition(topic, 0, leader))
-			proxies[c.ListenAddrs()[leader]].Refuse()
-			return []kgo.Opt{proxies.dialer(), kgo.SeedBrokers(c.ListenAddrs()[coordinator])}
+			wires.cut(c.ListenAddrs()[leader])
+			return []kgo.Opt{wires.dialer(), kgo.SeedBrokers(c.ListenAddrs()[coordinator])}
 		}},
 		"full group": {"GROUP_MAX_SIZE_REACHED", nil, func(c *cluster) []kgo.Opt {
 			c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.JoinGroup}, TopLevel: true, Err: kerr.GroupMaxSizeReached, Count: -1})
 			return nil
 		}},
 	}, func(t *testing.T, tt misconfiguration) {
-		c, log, r := newCluster(t, 1, tt.cluster...), &logged{}, &Receiver{Handle: succeed}
-		c.joinWith(tt.prepare(c), WithLogger(log.warnings())).consume(r)
-		c.eventually(func() bool {
+		c, log, r := newCluster(t, 1, tt.cluster...), &testkit.Log{}, &Receiver{Handle: succeed}
+		c.joinWith(tt.prepare(c), WithLogger(warnings(log))).consume(r)
+		testkit.Eventually(t, "the fault is to be reported", func() bool {
 			status := r.Status()
 			return !status.Consuming && strings.Contains(fmt.Sprint(status.LastError), tt.want) && log.String() != ""
-		}, "the fault is to be reported; the log has: %v", log)
+		})
 		assert.Equal(t, 1, strings.Count(log.String(), "\n"))
 	})
 }
 
 func TestOneMissingTopicOfTwoIsOnlyLogged(t *testing.T) {
-	t.Parallel()
-	c, log := newCluster(t, 1), &logged{}
-	r := &Receiver{Handle: succeed, Logger: log.warnings()}
-	c.run(c.opts(kgo.ConsumeTopics(topic, "refunds")), r)
-	c.eventually(func() bool { return strings.Contains(log.String(), "UNKNOWN_TOPIC") && r.Status().Consuming }, "a warning is to be logged")
-	assert.NoError(t, r.Status().LastError)
+	simulate(t, func(t *testing.T) {
+		c, log := newCluster(t, 1), &testkit.Log{}
+		r := &Receiver{Handle: succeed, Logger: warnings(log)}
+		c.run(c.opts(kgo.ConsumeTopics(topic, "refunds")), r)
+		testkit.Eventually(t, "a warning is to be logged", func() bool { return strings.Contains(log.String(), "UNKNOWN_TOPIC") && r.Status().Consuming })
+		assert.NoError(t, r.Status().LastError)
+	})
 }
 
 func TestAMemberWithoutPartitionsIsHealthy(t *testing.T) {
-	t.Parallel()
-	together(t, map[string][]kgo.Opt{"classic": nil, "server side": {kgo.ServerSideBalancer()}}, func(t *testing.T, opts []kgo.Opt) {
+	simulateEach(t, map[string][]kgo.Opt{"classic": nil, "server side": {kgo.ServerSideBalancer()}}, func(t *testing.T, opts []kgo.Opt) {
 		c := newCluster(t, 1)
 		for range 2 {
 			m, r := c.joinWith(opts), &Receiver{Handle: succeed}
 			m.consume(r)
-			c.eventually(func() bool { return r.Status().Consuming && m.isMember() }, "the member is to be ready")
+			testkit.Eventually(t, "the member is to be ready", func() bool { return r.Status().Consuming && m.isMember() })
 			require.NoError(t, m.probe(t.Context()))
 		}
 	})
 }
 
 func TestAMissingDeadLetterTopicIsLoggedBeforeItIsNeeded(t *testing.T) {
-	t.Parallel()
-	c, log := newCluster(t, 1), &logged{}
-	r := &Receiver{Handle: succeed, Logger: log.warnings()}
-	c.run(c.opts(), r, WithDeadLetterTopic("odrers.dead"))
-	c.eventually(func() bool { return strings.Contains(log.String(), "topic=odrers.dead") && r.Status().Consuming }, "a warning is to be logged")
+	simulate(t, func(t *testing.T) {
+		c, log := newCluster(t, 1), &testkit.Log{}
+		r := &Receiver{Handle: succeed, Logger: warnings(log)}
+		c.run(c.opts(), r, WithDeadLetterTopic("odrers.dead"))
+		testkit.Eventually(t, "a warning is to be logged", func() bool { return strings.Contains(log.String(), "topic=odrers.dead") && r.Status().Consuming })
+	})
 }
 
 func TestWhatCanLoseDeadLettersIsLogged(t *testing.T) {
-	t.Parallel()
-	c, log := newCluster(t, 1), &logged{}
-	require.NoError(t, c.CreateTopic("latest", 1, map[string]string{"cleanup.policy": "compact"}))
-	c.join(WithDeadLetterTopic(dead), WithLogger(log.warnings())).checkDeadLetterTopic()
-	assert.Empty(t, log.String())
-	leaderOnly := []kgo.Opt{kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite()}
-	c.joinWith(leaderOnly, WithDeadLetterTopic("latest"), WithLogger(log.warnings())).checkDeadLetterTopic()
-	assert.Contains(t, log.String(), "is compacted")
-	assert.Contains(t, log.String(), "kgo.AllISRAcks")
+	simulate(t, func(t *testing.T) {
+		c, log := newCluster(t, 1), &testkit.Log{}
+		require.NoError(t, c.CreateTopic("latest", 1, map[string]string{"cleanup.policy": "compact"}))
+		c.join(WithDeadLetterTopic(dead), WithLogger(warnings(log))).checkDeadLetterTopic()
+		assert.Empty(t, log.String())
+		leaderOnly := []kgo.Opt{kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite()}
+		c.joinWith(leaderOnly, WithDeadLetterTopic("latest"), WithLogger(warnings(log))).checkDeadLetterTopic()
+		assert.Contains(t, log.String(), "is compacted")
+		assert.Contains(t, log.String(), "kgo.AllISRAcks")
+	})
 }
 
 func TestProbesDialNoFurtherBrokers(t *testing.T) {
-	t.Parallel()
-	const brokers = 24
-	c := newCluster(t, 1, kfake.NumBrokers(brokers))
-	c.produce(0, "", "a")
-	var dials atomic.Int64
-	m := c.joinWith([]kgo.Opt{kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
-		dials.Add(1)
-		return (&net.Dialer{}).DialContext(ctx, network, address)
-	})})
-	require.NoError(t, m.next().Ack(t.Context()))
-	dials.Store(0)
-	for range brokers {
-		require.NoError(t, m.probe(t.Context()))
-	}
-	assert.Less(t, dials.Load(), int64(brokers/4), "a few may be for the client's own requests")
+	simulate(t, func(t *testing.T) {
+		const brokers = 24
+		c := newCluster(t, 1, kfake.NumBrokers(brokers))
+		c.produce(0, "", "a")
+		var dials atomic.Int64
+		m := c.joinWith([]kgo.Opt{kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
+			dials.Add(1)
+			return c.dial(ctx, network, address)
+		})})
+		require.NoError(t, m.next().Ack(t.Context()))
+		dials.Store(0)
+		for range brokers {
+			require.NoError(t, m.probe(t.Context()))
+		}
+		assert.Less(t, dials.Load(), int64(brokers/4), "a few may be for the client's own requests")
+	})
 }
 
 func TestALoginThatHasWorkedIsRetried(t *testing.T) {
-	t.Parallel()
-	c, log, runs := newCluster(t, 1, withSASL...), &logged{}, runs{}
-	c.producer = c.client(password("secret"), kgo.DefaultProduceTopic(topic))
-	c.produce(0, "", "before")
-	proxies, r := c.proxies(), &Receiver{Handle: runs.handle}
-	m := c.joinWith([]kgo.Opt{password("secret"), proxies.dialer()}, WithLogger(log.warnings()))
-	m.consume(r)
-	c.waitForCommit(0, 1)
+	simulate(t, func(t *testing.T) {
+		c, log, runs := newCluster(t, 1, withSASL...), &testkit.Log{}, runs{}
+		c.producer = c.client(password("secret"), kgo.DefaultProduceTopic(topic))
+		c.produce(0, "", "before")
+		wires, r := &wires{c: c}, &Receiver{Handle: runs.handle}
+		m := c.joinWith([]kgo.Opt{password("secret"), wires.dialer()}, WithLogger(warnings(log)))
+		m.consume(r)
+		c.waitForCommit(0, 1)
 
-	var recovered atomic.Bool
-	c.ControlKey(int16(kmsg.SASLAuthenticate), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		c.KeepControl()
-		resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
-		resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new("Too many connects")
-		return resp, nil, !recovered.Load()
+		var recovered atomic.Bool
+		c.ControlKey(int16(kmsg.SASLAuthenticate), func(req kmsg.Request) (kmsg.Response, error, bool) {
+			c.KeepControl()
+			resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
+			resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new("Too many connects")
+			return resp, nil, !recovered.Load()
+		})
+		wires.cut()
+		testkit.Eventually(t, "the refusal is to be reported", func() bool {
+			return m.failed() || strings.Contains(fmt.Sprint(r.Status().LastError), "Too many connects") && log.String() != ""
+		})
+		probes := monitor{source: m.Source}
+		for range fatalProbes {
+			probes.probeFailed(r.Status().LastError, false)
+		}
+		require.False(t, m.failed())
+		recovered.Store(true)
+		c.produce(0, "", "after")
+		c.waitForCommit(0, 2)
+		assert.Equal(t, []string{"before", "after"}, runs.Items())
 	})
-	proxies.each((*testproxy.Proxy).Cut)
-	c.eventually(func() bool {
-		return m.failed() || strings.Contains(fmt.Sprint(r.Status().LastError), "Too many connects") && log.String() != ""
-	}, "the refusal is to be reported")
-	probes := monitor{source: m.Source}
-	for range fatalProbes {
-		probes.probeFailed(r.Status().LastError, false)
-	}
-	require.False(t, m.failed())
-	recovered.Store(true)
-	c.produce(0, "", "after")
-	c.waitForCommit(0, 2)
-	assert.Equal(t, []string{"before", "after"}, runs.all())
 }
 
 func TestRunStopsWhileTheBrokersHang(t *testing.T) {
-	t.Parallel()
-	c, log := newCluster(t, 1), &logged{}
-	c.produce(0, "", "a")
-	proxies := c.proxies()
-	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
-	r := &Receiver{Logger: log.warnings(), Handle: func(context.Context, *Delivery) error {
-		proxies.each((*testproxy.Proxy).Freeze)
-		stop()
-		return nil
-	}}
-	done := make(chan error, 1)
-	go func() {
-		opts := c.opts(proxies.dialer(), kgo.RequestTimeoutOverhead(2*patience))
-		done <- Run(ctx, opts, r, 1, func(s *Source) { s.closeTimeout = 100 * time.Millisecond })
-	}()
-	c.eventually(func() bool { return len(done) > 0 }, "Run is to return")
-	require.NoError(t, <-done)
-	assert.Contains(t, log.String(), "commit", "the lost ack is logged")
+	simulate(t, func(t *testing.T) {
+		c, log := newCluster(t, 1), &testkit.Log{}
+		c.produce(0, "", "a")
+		wires := &wires{c: c}
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		r := &Receiver{Logger: warnings(log), Handle: func(context.Context, *Delivery) error {
+			wires.hanging.Store(true)
+			stop()
+			return nil
+		}}
+		done := make(chan error, 1)
+		go func() {
+			opts := c.opts(wires.dialer(), kgo.RequestTimeoutOverhead(2*testkit.Patience))
+			done <- Run(ctx, opts, r, 1, func(s *Source) { s.closeTimeout = 100 * time.Millisecond })
+		}()
+		require.NoError(t, testkit.Receive(t, "Run is to return", done))
+		assert.Contains(t, log.String(), "commit", "the lost ack is logged")
+	})
 }

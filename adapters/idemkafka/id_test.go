@@ -3,6 +3,7 @@ package idemkafka
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -16,6 +17,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemid"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func identify(t *testing.T, r *kgo.Record, opts ...Option) string {
@@ -33,47 +35,51 @@ func rejectAndRedrive(r *kgo.Record, to string) *kgo.Record {
 	return again
 }
 
+// An idem-id from another topic is ignored.
 func TestRecordsThatInheritAnIDAreAllHandled(t *testing.T) {
-	t.Parallel()
-	c, log, runs := newCluster(t, 1, kfake.SeedTopics(1, "carts")), &logged{}, runs{}
-	for _, id := range ids("cart", 10) {
-		require.NoError(t, NewPublisher(c.producer).Publish(t.Context(), []idemoutbox.Message{{ID: id, Topic: "carts"}})[0])
-	}
-	for _, cart := range c.records("carts") {
-		assert.Equal(t, header(cart, "idem-id"), identify(t, cart))
-		c.write(&kgo.Record{Headers: cart.Headers}, &kgo.Record{Headers: cart.Headers}, &kgo.Record{Headers: cart.Headers})
-	}
-	c.run(c.opts(), &Receiver{Guard: newGuard(t), Handle: runs.handle, Logger: log.warnings()})
-	c.waitForCommit(0, 30)
-	assert.Len(t, runs.all(), 30)
-	assert.Equal(t, 1, strings.Count(log.String(), "WithOutboxID"))
-	assert.Equal(t, "cart0", identify(t, c.records(topic)[0], WithOutboxID()), "as for a mirrored topic")
+	simulate(t, func(t *testing.T) {
+		c, log, runs := newCluster(t, 1, kfake.SeedTopics(1, "carts")), &testkit.Log{}, runs{}
+		for _, id := range ids("cart", 10) {
+			require.NoError(t, NewPublisher(c.producer).Publish(t.Context(), []idemoutbox.Message{{ID: id, Topic: "carts"}})[0])
+		}
+		for _, cart := range c.records("carts") {
+			assert.Equal(t, header(cart, "idem-id"), identify(t, cart))
+			c.write(&kgo.Record{Headers: cart.Headers}, &kgo.Record{Headers: cart.Headers}, &kgo.Record{Headers: cart.Headers})
+		}
+		c.run(c.opts(), &Receiver{Guard: newGuard(t), Handle: runs.handle, Logger: warnings(log)})
+		c.waitForCommit(0, 30)
+		assert.Len(t, runs.Items(), 30)
+		assert.Equal(t, 1, strings.Count(log.String(), "WithOutboxID"))
+		assert.Equal(t, "cart0", identify(t, c.records(topic)[0], WithOutboxID()), "as for a mirrored topic")
+	})
 }
 
+// A redriven record keeps its id.
 func TestEachGroupHandlesARedrivenRecordOnce(t *testing.T) {
-	t.Parallel()
-	c, handled := newCluster(t, 1), runs{}
-	c.produce(0, "", "order")
-	groups := []string{group, "shipping", "mail"}
-	var fixed atomic.Bool
-	for _, name := range groups {
-		c.run(c.opts(kgo.ConsumerGroup(name)), &Receiver{Guard: newGuard(t), Handle: func(_ context.Context, d *Delivery) error {
-			if name != group && !fixed.Load() {
-				return idem.WithOutcome(errHandler, idem.Reject)
-			}
-			handled.add(name + idOf(d))
-			return nil
-		}}, WithDeadLetterTopic(dead))
-	}
-	letters := c.deadLetters(2)
-	assert.NotEqual(t, identify(t, letters[0]), identify(t, letters[1]), "a consumer of dead letters sees both")
-	fixed.Store(true)
-	c.redrive("", 2)
-	c.produce(0, "", "last")
-	for _, name := range groups {
-		c.eventually(func() bool { return handled.of(name+"last") == 1 }, "%s is to finish", name)
-		assert.Equal(t, 1, handled.of(name+"order"), name)
-	}
+	simulate(t, func(t *testing.T) {
+		c, handled := newCluster(t, 1), runs{}
+		c.produce(0, "", "order")
+		groups := []string{group, "shipping", "mail"}
+		var fixed atomic.Bool
+		for _, name := range groups {
+			c.run(c.opts(kgo.ConsumerGroup(name)), &Receiver{Guard: newGuard(t), Handle: func(_ context.Context, d *Delivery) error {
+				if name != group && !fixed.Load() {
+					return idem.WithOutcome(errHandler, idem.Reject)
+				}
+				handled.add(name + idOf(d))
+				return nil
+			}}, WithDeadLetterTopic(dead))
+		}
+		letters := c.deadLetters(2)
+		assert.NotEqual(t, identify(t, letters[0]), identify(t, letters[1]), "a consumer of dead letters sees both")
+		fixed.Store(true)
+		c.redrive("", 2)
+		c.produce(0, "", "last")
+		for _, name := range groups {
+			testkit.Eventually(t, fmt.Sprintf("%s is to finish", name), func() bool { return handled.of(name+"last") == 1 })
+			assert.Equal(t, 1, handled.of(name+"order"), name)
+		}
+	})
 }
 
 func TestAnIDLastsThroughRedrivesToOtherTopics(t *testing.T) {
@@ -107,35 +113,37 @@ func (sealer) OnFetchRecordBuffered(r *kgo.Record) {
 }
 
 func TestTheClientsHooksEncodeADeadLetterOnce(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	c.write(kgo.StringRecord("sealed order"))
-	m := c.joinWith([]kgo.Opt{kgo.WithHooks(sealer{}), kgo.ManualFlushing()}, WithDeadLetterTopic(dead))
-	first := m.next()
-	require.NoError(t, first.Reject(t.Context(), errHandler))
-	c.producer = m.client
-	c.redrive("", 1)
-	assert.Equal(t, []string{"sealed order", "sealed order"}, c.values(topic))
-	again := m.next()
-	assert.Equal(t, first.defaultID(), again.defaultID())
-	require.NoError(t, again.Ack(t.Context()))
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.write(kgo.StringRecord("sealed order"))
+		m := c.joinWith([]kgo.Opt{kgo.WithHooks(sealer{}), kgo.ManualFlushing()}, WithDeadLetterTopic(dead))
+		first := m.next()
+		require.NoError(t, first.Reject(t.Context(), errHandler))
+		c.producer = m.client
+		c.redrive("", 1)
+		assert.Equal(t, []string{"sealed order", "sealed order"}, c.values(topic))
+		again := m.next()
+		assert.Equal(t, first.defaultID(), again.defaultID())
+		require.NoError(t, again.Ack(t.Context()))
+	})
 }
 
 func TestWithIDFrom(t *testing.T) {
-	t.Parallel()
-	c, log, runs := newCluster(t, 1), &logged{}, runs{}
-	binary := withID("binary", nil)
-	binary.Headers = append(binary.Headers, newHeader("ce_source", "/shop"), newHeader("ce_id", "1"))
-	c.write(binary, withID("duplicate", []byte(`{"specversion":"1.0","source":"/shop","id":"1"}`)),
-		withID("broken", []byte("{")), withID("plain", []byte("{}")), withID("tombstone", nil))
-	c.run(c.opts(), &Receiver{Guard: newGuard(t), Handle: runs.handle, MaxAttempts: 1, Logger: log.warnings()},
-		WithIDFrom(idemid.CloudEvents), WithDeadLetterTopic(dead))
-	c.waitForCommit(0, 5)
-	assert.Equal(t, []string{"binary", "plain", "tombstone"}, runs.all())
-	assert.Equal(t, []string{"{"}, c.values(dead))
-	assert.Equal(t, 1, strings.Count(log.String(), "found no id"))
-	assert.Equal(t, identify(t, binary), identify(t, binary, WithIDFrom(idemid.Header("dropped"))))
+	simulate(t, func(t *testing.T) {
+		c, log, runs := newCluster(t, 1), &testkit.Log{}, runs{}
+		binary := withID("binary", nil)
+		binary.Headers = append(binary.Headers, newHeader("ce_source", "/shop"), newHeader("ce_id", "1"))
+		c.write(binary, withID("duplicate", []byte(`{"specversion":"1.0","source":"/shop","id":"1"}`)),
+			withID("broken", []byte("{")), withID("plain", []byte("{}")), withID("tombstone", nil))
+		c.run(c.opts(), &Receiver{Guard: newGuard(t), Handle: runs.handle, MaxAttempts: 1, Logger: warnings(log)},
+			WithIDFrom(idemid.CloudEvents), WithDeadLetterTopic(dead))
+		c.waitForCommit(0, 5)
+		assert.Equal(t, []string{"binary", "plain", "tombstone"}, runs.Items())
+		assert.Equal(t, []string{"{"}, c.values(dead))
+		assert.Equal(t, 1, strings.Count(log.String(), "found no id"))
+		assert.Equal(t, identify(t, binary), identify(t, binary, WithIDFrom(idemid.Header("dropped"))))
 
-	_, err := NewDelivery(binary, WithIDFrom(nil)).Identity()
-	require.ErrorIs(t, err, idem.ErrInvalidOption)
+		_, err := NewDelivery(binary, WithIDFrom(nil)).Identity()
+		require.ErrorIs(t, err, idem.ErrInvalidOption)
+	})
 }

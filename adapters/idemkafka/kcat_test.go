@@ -3,7 +3,6 @@ package idemkafka
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"os"
 	"os/exec"
 	"strings"
@@ -20,6 +19,7 @@ import (
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemid"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // mockCluster is librdkafka's mock cluster, with kcat as the other client. Neither shares code with
@@ -35,7 +35,7 @@ func newMockCluster(t *testing.T) *mockCluster {
 		t.Skip("IDEM_KCAT_BROKERS is not set: run make test-servers SERVERS=kcat")
 	}
 	t.Parallel()
-	name := "orders-" + rand.Text()
+	name := testkit.Name()
 	c := &mockCluster{cluster: &cluster{t: t}, brokers: brokers, topic: name, dead: name + ".dead"}
 	c.kcat("", "-L", "-t", c.topic) // creates it
 	c.kcat("", "-L", "-t", c.dead)
@@ -57,7 +57,7 @@ func (c *mockCluster) consume(r *Receiver, opts ...Option) (stop func()) {
 
 func (c *mockCluster) kcat(input string, args ...string) string {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), testkit.Patience)
 	defer cancel()
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, "kcat", append([]string{"-F", os.DevNull, "-b", c.brokers}, args...)...)
@@ -88,9 +88,9 @@ func TestKcatsDuplicatesRunOnce(t *testing.T) {
 	}
 	c.send("customer:{}", "-H", "id=last")
 	stop := c.consume(&Receiver{Guard: newGuard(t), Group: ByKey, Handle: runs.handle}, WithIDFrom(idemid.CloudEvents))
-	c.eventually(func() bool { return runs.of("last") == 1 }, "all records are to be handled")
+	testkit.Eventually(t, "all records are to be handled", func() bool { return runs.of("last") == 1 })
 	stop()
-	assert.Equal(t, append(codecs, "last"), runs.all())
+	assert.Equal(t, append(codecs, "last"), runs.Items())
 
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.Group, req.Topics = c.topic, []kmsg.OffsetFetchRequestTopic{{Topic: c.topic, Partitions: []int32{0}}}
@@ -121,7 +121,7 @@ func TestKcatReadsADeadLetterAndItsCopy(t *testing.T) {
 		}
 		return idem.WithOutcome(errHandler, idem.Reject)
 	}}, WithDeadLetterTopic(c.dead))
-	c.eventually(func() bool { return len(runs.all()) == 1 && c.read(c.dead) != "" }, "the record is to be rejected")
+	testkit.Eventually(t, "the record is to be rejected", func() bool { return len(runs.Items()) == 1 && c.read(c.dead) != "" })
 	assert.Regexp(t, "^customer:order tenant=a,idem-origin="+c.topic+"/0@0,.*idem-error=.*bank is closed\n$", c.read(c.dead))
 
 	fixed.Store(true)
@@ -132,6 +132,6 @@ func TestKcatReadsADeadLetterAndItsCopy(t *testing.T) {
 	copied, err := letters.Copy(t.Context(), idemdlq.Filter{Origin: c.topic}, nil)
 	require.NoError(t, err)
 	assert.Equal(t, 1, copied)
-	c.eventually(func() bool { return runs.of(runs.all()[0]) == 2 }, "the copy is to run with the same id")
+	testkit.Eventually(t, "the copy is to run with the same id", func() bool { return runs.of(runs.Items()[0]) == 2 })
 	assert.Regexp(t, `^customer:order tenant=a\ncustomer:order tenant=a,idem-first-id=\S+,idem-timestamp=\d+\n$`, c.read(c.topic))
 }

@@ -11,51 +11,53 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestARebalanceDoesNotWaitForRecordsInBackoff(t *testing.T) {
-	t.Parallel()
-	c, second := newCluster(t, 2), runs{}
-	c.produce(0, "a", "a1", "a2")
-	c.produce(1, "b", "b1", "b2")
-	one, r := c.join(), &Receiver{Backoff: anHour, Handle: func(_ context.Context, d *Delivery) error {
-		if d.offset() == 0 {
-			return errHandler
-		}
-		return nil
-	}}
-	one.revokeWait = 2 * patience
-	one.consume(r)
-	c.eventually(func() bool { return r.Status().BackingOff == 2 }, "both partitions are to back off")
-	two := c.join()
-	stop := two.consume(&Receiver{Handle: second.handle})
-	c.eventually(func() bool { return len(second.all()) == 2 }, "the new member is to handle a partition")
+	simulate(t, func(t *testing.T) {
+		c, second := newCluster(t, 2), runs{}
+		c.produce(0, "a", "a1", "a2")
+		c.produce(1, "b", "b1", "b2")
+		one, r := c.join(), &Receiver{Backoff: anHour, Handle: func(_ context.Context, d *Delivery) error {
+			if d.offset() == 0 {
+				return errHandler
+			}
+			return nil
+		}}
+		one.revokeWait = 2 * testkit.Patience
+		one.consume(r)
+		testkit.Eventually(t, "both partitions are to back off", func() bool { return r.Status().BackingOff == 2 })
+		two := c.join()
+		stop := two.consume(&Receiver{Handle: second.handle})
+		testkit.Eventually(t, "the new member is to handle a partition", func() bool { return len(second.Items()) == 2 })
 
-	stop()
-	two.client.Close()
-	c.produce(0, "a", "a3")
-	c.produce(1, "b", "b3")
-	c.eventually(func() bool { return max(c.committed(0).Offset, c.committed(1).Offset) == 3 },
-		"the partition that comes back is not to wait for records that were handled elsewhere")
+		stop()
+		two.client.Close()
+		c.produce(0, "a", "a3")
+		c.produce(1, "b", "b3")
+		testkit.Eventually(t, "the partition that comes back is not to wait for records that were handled elsewhere", func() bool { return max(c.committed(0).Offset, c.committed(1).Offset) == 3 })
+	})
 }
 
 func TestAHandlerIsCanceledBeforeItsPartitionGoes(t *testing.T) {
-	t.Parallel()
-	c, writes, log := newCluster(t, 2), runs{}, &logged{}
-	c.produce(0, "a", "1", "2")
-	c.produce(1, "b", "1", "2")
-	r := &Receiver{Drain: time.Nanosecond, Logger: log.warnings(), Handle: func(ctx context.Context, _ *Delivery) error {
-		<-ctx.Done()
-		writes.add("canceled")
-		return ctx.Err()
-	}}
-	c.run(c.opts(kgo.HeartbeatInterval(20*time.Millisecond)), r, WithRebalanceWait(50*time.Millisecond))
-	c.eventually(func() bool { return r.Status().Running == 2 }, "both partitions are to run")
-	c.join().consume(&Receiver{Handle: writes.handle})
-	c.eventually(func() bool { return writes.of("2") == 1 }, "the new member is to handle a partition")
-	assert.Equal(t, []string{"canceled", "1", "2"}, writes.all())
-	assert.Equal(t, 1, r.Status().Running, "the partition that stays")
-	assert.Contains(t, log.String(), "handlers were canceled")
+	simulate(t, func(t *testing.T) {
+		c, writes, log := newCluster(t, 2), runs{}, &testkit.Log{}
+		c.produce(0, "a", "1", "2")
+		c.produce(1, "b", "1", "2")
+		r := &Receiver{Drain: time.Nanosecond, Logger: warnings(log), Handle: func(ctx context.Context, _ *Delivery) error {
+			<-ctx.Done()
+			writes.add("canceled")
+			return ctx.Err()
+		}}
+		c.run(c.opts(kgo.HeartbeatInterval(20*time.Millisecond)), r, WithRebalanceWait(50*time.Millisecond))
+		testkit.Eventually(t, "both partitions are to run", func() bool { return r.Status().Running == 2 })
+		c.join().consume(&Receiver{Handle: writes.handle})
+		testkit.Eventually(t, "the new member is to handle a partition", func() bool { return writes.of("2") == 1 })
+		assert.Equal(t, []string{"canceled", "1", "2"}, writes.Items())
+		assert.Equal(t, 1, r.Status().Running, "the partition that stays")
+		assert.Contains(t, log.String(), "handlers were canceled")
+	})
 }
 
 func TestALostSessionCancelsOnlyUnsettledRuns(t *testing.T) {
@@ -113,9 +115,8 @@ type withoutListeners struct {
 }
 
 func TestARebalanceWaitsForTheHandlerOfAWrappedDelivery(t *testing.T) {
-	t.Parallel()
 	type wrapper func(*Delivery) idem.Delivery
-	together(t, map[string]wrapper{
+	simulateEach(t, map[string]wrapper{
 		"no optional method": func(d *Delivery) idem.Delivery { return struct{ idem.Delivery }{d} },
 		"no listeners":       func(d *Delivery) idem.Delivery { return withoutListeners{d, d, d, d} },
 	}, func(t *testing.T, wrap wrapper) {
@@ -129,7 +130,7 @@ func TestARebalanceWaitsForTheHandlerOfAWrappedDelivery(t *testing.T) {
 			Group:  func(d idem.Delivery) string { return id(d)[:1] },
 			Handle: func(_ context.Context, d idem.Delivery) error { all.add(id(d)); <-released.Done(); return nil },
 		}
-		one.revokeWait = 2 * patience
+		one.revokeWait = 2 * testkit.Patience
 		done := make(chan error)
 		t.Cleanup(func() { require.NoError(t, <-done) })
 		go func() {
@@ -138,43 +139,45 @@ func TestARebalanceWaitsForTheHandlerOfAWrappedDelivery(t *testing.T) {
 				return wrap(d), err
 			})
 		}()
-		c.eventually(func() bool { return r.Status().Running == 2 && r.Status().Waiting == 2 }, "both partitions are to run")
+		testkit.Eventually(t, "both partitions are to run", func() bool { return r.Status().Running == 2 && r.Status().Waiting == 2 })
 		c.join().consume(&Receiver{Handle: all.handle})
-		c.eventually(func() bool {
+		testkit.Eventually(t, "the rebalance is to wait", func() bool {
 			one.mu.Lock()
 			defer one.mu.Unlock()
 			return slices.ContainsFunc(one.assigned, (*partition).isFinishing)
-		}, "the rebalance is to wait")
+		})
 		release()
 		c.waitForCommit(0, 2)
 		c.waitForCommit(1, 2)
-		assert.ElementsMatch(t, []string{"a1", "a2", "b1", "b2"}, all.all())
+		assert.ElementsMatch(t, []string{"a1", "a2", "b1", "b2"}, all.Items())
 	})
 }
 
 func TestTheRebalanceWaitKeepsWithinTheGroupsTimeout(t *testing.T) {
-	t.Parallel()
-	m := newCluster(t, 1).joinWith([]kgo.Opt{kgo.RebalanceTimeout(400 * time.Millisecond)})
-	assert.Equal(t, 300*time.Millisecond, m.revokeWait)
+	simulate(t, func(t *testing.T) {
+		m := newCluster(t, 1).joinWith([]kgo.Opt{kgo.RebalanceTimeout(400 * time.Millisecond)})
+		assert.Equal(t, 300*time.Millisecond, m.revokeWait)
+	})
 }
 
 func TestARejectionDuringARebalanceIsFinal(t *testing.T) {
-	t.Parallel()
-	c, second, release := newCluster(t, 2), runs{}, make(chan struct{})
-	c.produce(0, "", "a")
-	c.produce(1, "", "b")
-	one, r := c.join(WithDeadLetterTopic(dead)), &Receiver{Handle: func(context.Context, *Delivery) error {
-		<-release
-		return idem.WithOutcome(errHandler, idem.Reject)
-	}}
-	one.revokeWait = patience
-	one.consume(r)
-	c.eventually(func() bool { return r.Status().Running == 2 }, "both partitions are to run")
-	c.join().consume(&Receiver{Handle: second.handle})
-	c.eventually(one.closing, "the first member is to give up a partition")
-	close(release)
-	c.waitForCommit(0, 1)
-	c.waitForCommit(1, 1)
-	assert.Empty(t, second.all())
-	assert.Equal(t, 2, c.size(dead))
+	simulate(t, func(t *testing.T) {
+		c, second, release := newCluster(t, 2), runs{}, make(chan struct{})
+		c.produce(0, "", "a")
+		c.produce(1, "", "b")
+		one, r := c.join(WithDeadLetterTopic(dead)), &Receiver{Handle: func(context.Context, *Delivery) error {
+			<-release
+			return idem.WithOutcome(errHandler, idem.Reject)
+		}}
+		one.revokeWait = testkit.Patience
+		one.consume(r)
+		testkit.Eventually(t, "both partitions are to run", func() bool { return r.Status().Running == 2 })
+		c.join().consume(&Receiver{Handle: second.handle})
+		testkit.Eventually(t, "the first member is to give up a partition", one.closing)
+		close(release)
+		c.waitForCommit(0, 1)
+		c.waitForCommit(1, 1)
+		assert.Empty(t, second.Items())
+		assert.Equal(t, 2, c.size(dead))
+	})
 }

@@ -26,72 +26,74 @@ func (c *cluster) redrive(to string, want int) {
 }
 
 func TestRedriveEndsAlthoughAllFailAgain(t *testing.T) {
-	t.Parallel()
-	const n = redriveBatch + 20
-	c, runs := newCluster(t, 3), runs{}
-	c.redrive(topic, 0)
-	c.produce(0, "same key", "other")
-	r := rejecting(&runs)
-	r.Guard = newGuard(t)
-	c.join(WithDeadLetterTopic(dead)).consume(r)
-	c.waitForCommit(0, 1)
-	c.produce(2, "same key", ids("", n)...)
-	c.waitForCommit(2, n)
+	simulate(t, func(t *testing.T) {
+		const n = redriveBatch + 20
+		c, runs := newCluster(t, 3), runs{}
+		c.redrive(topic, 0)
+		c.produce(0, "same key", "other")
+		r := rejecting(&runs)
+		r.Guard = newGuard(t)
+		c.join(WithDeadLetterTopic(dead)).consume(r)
+		c.waitForCommit(0, 1)
+		c.produce(2, "same key", ids("", n)...)
+		c.waitForCommit(2, n)
 
-	c.redrive("", n+1)
-	c.waitForCommit(0, 2)
-	c.waitForCommit(2, 2*n)
-	inOrder := slices.DeleteFunc(runs.all(), func(id string) bool { return id == "other" })
-	assert.Equal(t, slices.Repeat(ids("", n), 2), inOrder)
-	assert.Equal(t, n+1, c.size(dead))
+		c.redrive("", n+1)
+		c.waitForCommit(0, 2)
+		c.waitForCommit(2, 2*n)
+		inOrder := slices.DeleteFunc(runs.Items(), func(id string) bool { return id == "other" })
+		assert.Equal(t, slices.Repeat(ids("", n), 2), inOrder)
+		assert.Equal(t, n+1, c.size(dead))
+	})
 }
 
 func TestRedriveMovesAllPartitions(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, kfake.NumBrokers(1))
-	c.produce(0, "", "a", "b")
-	c.produce(2, "", "c")
-	c.transact(kgo.TryAbort, withID("aborted", nil))
-	for _, want := range []int{3, 0} {
-		moved, err := Redrive(t.Context(), c.producer, topic, dead)
-		require.NoError(t, err)
-		assert.Equal(t, want, moved)
-		assert.Equal(t, 3, c.size(dead))
-	}
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 3, kfake.NumBrokers(1))
+		c.produce(0, "", "a", "b")
+		c.produce(2, "", "c")
+		c.transact(kgo.TryAbort, withID("aborted", nil))
+		for _, want := range []int{3, 0} {
+			moved, err := Redrive(t.Context(), c.producer, topic, dead)
+			require.NoError(t, err)
+			assert.Equal(t, want, moved)
+			assert.Equal(t, 3, c.size(dead))
+		}
+	})
 }
 
 func TestRedriveKeepsWhatItCouldNotMove(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	require.NoError(t, c.CreateTopic("small", 1, map[string]string{"max.message.bytes": "1000"}))
-	for _, size := range []int{10, 2000, 10} {
-		require.NoError(t, c.producer.ProduceSync(t.Context(), &kgo.Record{Topic: dead, Value: noise(size)}).FirstErr())
-	}
-	fails := func(from, to string, want int, text string) {
-		t.Helper()
-		moved, err := Redrive(t.Context(), c.producer, from, to)
-		require.ErrorContains(t, err, text)
-		require.Equal(t, want, moved)
-	}
-	fails(dead, dead, 0, "differ")
-	fails("missing", topic, 0, "UNKNOWN_TOPIC")
-	fails(dead, "missing", 0, "UNKNOWN_TOPIC")
-	fails(dead, "", 0, `its idem-origin is ""`)
-	c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DeleteRecords}, Err: kerr.PolicyViolation})
-	fails(dead, topic, 0, "POLICY_VIOLATION")
-	fails(dead, "small", 1, "MESSAGE_TOO_LARGE")
-	c.redrive(topic, 2)
-	assert.Equal(t, []int{0, 1, 2}, []int{c.size(dead), c.size("small"), c.size(topic)})
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		require.NoError(t, c.CreateTopic("small", 1, map[string]string{"max.message.bytes": "1000"}))
+		for _, size := range []int{10, 2000, 10} {
+			require.NoError(t, c.producer.ProduceSync(t.Context(), &kgo.Record{Topic: dead, Value: noise(size)}).FirstErr())
+		}
+		fails := func(from, to string, want int, text string) {
+			t.Helper()
+			moved, err := Redrive(t.Context(), c.producer, from, to)
+			require.ErrorContains(t, err, text)
+			require.Equal(t, want, moved)
+		}
+		fails(dead, dead, 0, "differ")
+		fails("missing", topic, 0, "UNKNOWN_TOPIC")
+		fails(dead, "missing", 0, "UNKNOWN_TOPIC")
+		fails(dead, "", 0, `its idem-origin is ""`)
+		c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DeleteRecords}, Err: kerr.PolicyViolation})
+		fails(dead, topic, 0, "POLICY_VIOLATION")
+		fails(dead, "small", 1, "MESSAGE_TOO_LARGE")
+		c.redrive(topic, 2)
+		assert.Equal(t, []int{0, 1, 2}, []int{c.size(dead), c.size("small"), c.size(topic)})
+	})
 }
 
 func TestRedriveChangesTheCodecOnlyIfTheBrokerRefusesTheSize(t *testing.T) {
-	t.Parallel()
 	type codecs struct {
 		client kgo.CompressionCodec
 		value  []byte
 		want   kgo.CompressionCodecType
 	}
-	together(t, map[string]codecs{
+	each(t, map[string]codecs{
 		"none":                 {kgo.NoCompression(), make([]byte, 6000), kgo.CodecNone},
 		"lz4":                  {kgo.Lz4Compression(), make([]byte, 6000), kgo.CodecLz4},
 		"too large":            {kgo.NoCompression(), make([]byte, 60_000), kgo.CodecGzip},
@@ -112,91 +114,96 @@ func TestTheFirstTimestampIsKeptInAHeader(t *testing.T) {
 }
 
 func TestADeadLetterOfAnEarlierReleaseGetsItsIDFromTheOriginal(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	c.write(&kgo.Record{Value: []byte("order"), Timestamp: time.UnixMilli(1234)})
-	redrivenID := func(origin, value string, rejected int64) string {
-		c.write(&kgo.Record{Topic: dead, Value: []byte(value), Timestamp: time.UnixMilli(rejected),
-			Headers: []kgo.RecordHeader{newHeader("idem-origin", origin)}})
-		c.redrive(topic, 1)
-		return identify(t, c.records(topic)[c.size(topic)-1])
-	}
-	assert.Equal(t, "0@0/1234", redrivenID("orders/0@0", "order", 2000))
-	assert.Equal(t, "orders.dead/0@1/2000", redrivenID("orders/0@0", "another", 2000))
-	assert.Equal(t, "orders.dead/0@2/1000", redrivenID("orders/0@0", "order", 1000), "the topic was recreated")
-	assert.Equal(t, "orders.dead/0@3/2000", redrivenID("orders/0@99", "order", 2000))
-	assert.Equal(t, "orders.dead/0@4/2000", redrivenID("deleted/0@0", "order", 2000))
-	c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.ListOffsets}, Topic: topic, Err: kerr.TopicAuthorizationFailed})
-	assert.Equal(t, "orders.dead/0@5/2000", redrivenID("orders/0@0", "order", 2000))
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.write(&kgo.Record{Value: []byte("order"), Timestamp: time.UnixMilli(1234)})
+		redrivenID := func(origin, value string, rejected int64) string {
+			c.write(&kgo.Record{Topic: dead, Value: []byte(value), Timestamp: time.UnixMilli(rejected),
+				Headers: []kgo.RecordHeader{newHeader("idem-origin", origin)}})
+			c.redrive(topic, 1)
+			return identify(t, c.records(topic)[c.size(topic)-1])
+		}
+		assert.Equal(t, "0@0/1234", redrivenID("orders/0@0", "order", 2000))
+		assert.Equal(t, "orders.dead/0@1/2000", redrivenID("orders/0@0", "another", 2000))
+		assert.Equal(t, "orders.dead/0@2/1000", redrivenID("orders/0@0", "order", 1000), "the topic was recreated")
+		assert.Equal(t, "orders.dead/0@3/2000", redrivenID("orders/0@99", "order", 2000))
+		assert.Equal(t, "orders.dead/0@4/2000", redrivenID("deleted/0@0", "order", 2000))
+		c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.ListOffsets}, Topic: topic, Err: kerr.TopicAuthorizationFailed})
+		assert.Equal(t, "orders.dead/0@5/2000", redrivenID("orders/0@0", "order", 2000))
+	})
 }
 
 func TestASelectionIsMovedOnlyFromTheStartsOfPartitions(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 2)
-	c.produce(0, "", "a", "b", "c")
-	c.produce(1, "", "d", "e", "f")
-	letters, middle := NewDeadLetters(c.producer, topic, dead), idemdlq.Filter{IDs: []string{"0@0", "1@1"}}
-	_, err := letters.Redrive(t.Context(), middle, nil)
-	require.ErrorIs(t, err, idemdlq.ErrRefused)
-	require.ErrorContains(t, err, "1@1 is behind 1@0")
-	copied, err := letters.Copy(t.Context(), middle, nil)
-	require.NoError(t, err)
-	assert.Equal(t, 2, copied)
-	unknown := idemdlq.Filter{IDs: []string{"unknown"}}
-	_, err = letters.Redrive(t.Context(), unknown, nil)
-	require.ErrorIs(t, err, idemdlq.ErrNotFound)
-	_, err = letters.Copy(t.Context(), unknown, nil)
-	require.ErrorIs(t, err, idemdlq.ErrNotFound)
-
-	for _, filter := range []idemdlq.Filter{{Origin: "elsewhere"}, {IDs: []string{"0@0", "1@0"}}, {Limit: 3}} {
-		_, err := letters.Redrive(t.Context(), filter, nil)
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 2)
+		c.produce(0, "", "a", "b", "c")
+		c.produce(1, "", "d", "e", "f")
+		letters, middle := NewDeadLetters(c.producer, topic, dead), idemdlq.Filter{IDs: []string{"0@0", "1@1"}}
+		_, err := letters.Redrive(t.Context(), middle, nil)
+		require.ErrorIs(t, err, idemdlq.ErrRefused)
+		require.ErrorContains(t, err, "1@1 is behind 1@0")
+		copied, err := letters.Copy(t.Context(), middle, nil)
 		require.NoError(t, err)
-	}
-	assert.Equal(t, strings.Fields("a e  a d  b c e"), c.values(dead))
-	assert.Equal(t, []string{"f"}, c.values(topic))
+		assert.Equal(t, 2, copied)
+		unknown := idemdlq.Filter{IDs: []string{"unknown"}}
+		_, err = letters.Redrive(t.Context(), unknown, nil)
+		require.ErrorIs(t, err, idemdlq.ErrNotFound)
+		_, err = letters.Copy(t.Context(), unknown, nil)
+		require.ErrorIs(t, err, idemdlq.ErrNotFound)
+
+		for _, filter := range []idemdlq.Filter{{Origin: "elsewhere"}, {IDs: []string{"0@0", "1@0"}}, {Limit: 3}} {
+			_, err := letters.Redrive(t.Context(), filter, nil)
+			require.NoError(t, err)
+		}
+		assert.Equal(t, strings.Fields("a e  a d  b c e"), c.values(dead))
+		assert.Equal(t, []string{"f"}, c.values(topic))
+	})
 }
 
 func TestRedriveGoesOnWhenAnotherHasDeletedItsRecords(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3)
-	c.produce(0, "", "a")
-	c.produce(1, "", "b", "c")
-	c.produce(2, "", "d")
-	_, err := NewDeadLetters(c.producer, topic, dead).Redrive(t.Context(), idemdlq.Filter{}, func(l idemdlq.Letter) {
-		if l.ID == "0@0" {
-			c.produce(0, "", "late")
-			for partition, offset := range map[int32]int64{0: 2, 1: 1, 2: 1} {
-				require.NoError(t, c.DeleteRecords(topic, partition, offset))
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		c.produce(0, "", "a")
+		c.produce(1, "", "b", "c")
+		c.produce(2, "", "d")
+		_, err := NewDeadLetters(c.producer, topic, dead).Redrive(t.Context(), idemdlq.Filter{}, func(l idemdlq.Letter) {
+			if l.ID == "0@0" {
+				c.produce(0, "", "late")
+				for partition, offset := range map[int32]int64{0: 2, 1: 1, 2: 1} {
+					require.NoError(t, c.DeleteRecords(topic, partition, offset))
+				}
 			}
-		}
+		})
+		require.NoError(t, err)
+		assert.Equal(t, []string{"a", "c"}, c.values(dead))
 	})
-	require.NoError(t, err)
-	assert.Equal(t, []string{"a", "c"}, c.values(dead))
 }
 
 func TestACanceledRedriveDeletesWhatItHasMoved(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	c.produce(0, "", "a", "b")
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	_, err := NewDeadLetters(c.producer, topic, dead).Redrive(ctx, idemdlq.Filter{}, func(idemdlq.Letter) { cancel() })
-	require.ErrorIs(t, err, context.Canceled)
-	assert.Equal(t, []string{"a"}, c.values(dead))
-	assert.Equal(t, []string{"b"}, c.values(topic))
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.produce(0, "", "a", "b")
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		_, err := NewDeadLetters(c.producer, topic, dead).Redrive(ctx, idemdlq.Filter{}, func(idemdlq.Letter) { cancel() })
+		require.ErrorIs(t, err, context.Canceled)
+		assert.Equal(t, []string{"a"}, c.values(dead))
+		assert.Equal(t, []string{"b"}, c.values(topic))
+	})
 }
 
 func TestRedriveNamesAMissingPermission(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	c.write(&kgo.Record{Topic: dead})
-	for permission, key := range map[string]kmsg.Key{"Describe": kmsg.ListOffsets, "Delete": kmsg.DeleteRecords, "Read": kmsg.Fetch, "Write": kmsg.Produce} {
-		fault := c.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: kerr.TopicAuthorizationFailed, Count: -1})
-		_, err := Redrive(t.Context(), c.producer, dead, topic)
-		require.ErrorContains(t, err, "permission "+permission)
-		fault.Remove()
-	}
-	assert.Equal(t, []int{1, 0}, []int{c.size(dead), c.size(topic)})
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.write(&kgo.Record{Topic: dead})
+		for permission, key := range map[string]kmsg.Key{"Describe": kmsg.ListOffsets, "Delete": kmsg.DeleteRecords, "Read": kmsg.Fetch, "Write": kmsg.Produce} {
+			fault := c.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: kerr.TopicAuthorizationFailed, Count: -1})
+			_, err := Redrive(t.Context(), c.producer, dead, topic)
+			require.ErrorContains(t, err, "permission "+permission)
+			fault.Remove()
+		}
+		assert.Equal(t, []int{1, 0}, []int{c.size(dead), c.size(topic)})
+	})
 }
 
 func FuzzParseOrigin(f *testing.F) {

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // noise returns bytes that can't be compressed.
@@ -39,38 +40,36 @@ func sizeLimit(bytes int) kfake.Opt {
 }
 
 func TestWhatFittedItsTopicFitsTheDeadLettersAndBack(t *testing.T) {
-	t.Parallel()
 	const overhead = 77 // of a batch with one such record, in the small topics
-	for name, tt := range map[string]struct {
+	type sizes struct {
 		limit   int
 		value   []byte
 		headers int
 		warned  bool
-	}{
+	}
+	each(t, map[string]sizes{
 		"at the client's limit":  {1 << 20, noise(999_900), 5, false},
 		"only if compressed":     {1 << 20, bytes.Repeat([]byte("order"), 2<<20/5), 5, false},
 		"room for a short error": {2000, noise(2000 - overhead - 200), 5, true},
 		"room for the id":        {2000, noise(2000 - overhead - 90), 3, true},
 		"room for the origin":    {2000, noise(2000 - overhead - 30), 2, true},
 		"no room":                {2000, noise(2000 - overhead), 1, true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			c, runs, log := newCluster(t, 1, sizeLimit(tt.limit)), runs{}, &logged{}
-			producer := c.client(kgo.DefaultProduceTopic(topic), kgo.ProducerBatchMaxBytes(4<<20))
-			require.NoError(t, producer.ProduceSync(t.Context(), withID("big", tt.value)).FirstErr())
-			c.produce(0, "", "good")
-			c.run(c.opts(), rejecting(&runs), WithDeadLetterTopic(dead), WithLogger(log.warnings()))
-			c.waitForCommit(0, 2)
-			assert.Equal(t, []string{"big", "good"}, runs.all())
-			assert.Equal(t, tt.warned, strings.Contains(log.String(), "no room"))
+	}, func(t *testing.T, tt sizes) {
+		c, runs, log := newCluster(t, 1, sizeLimit(tt.limit)), runs{}, &testkit.Log{}
+		producer := c.client(kgo.DefaultProduceTopic(topic), kgo.ProducerBatchMaxBytes(4<<20))
+		require.NoError(t, producer.ProduceSync(t.Context(), withID("big", tt.value)).FirstErr())
+		c.produce(0, "", "good")
+		c.run(c.opts(), rejecting(&runs), WithDeadLetterTopic(dead), WithLogger(warnings(log)))
+		c.waitForCommit(0, 2)
+		assert.Equal(t, []string{"big", "good"}, runs.Items())
+		assert.Equal(t, tt.warned, strings.Contains(log.String(), "no room"))
 
-			c.redrive(topic, 1)
-			c.waitForCommit(0, 3)
-			letter := c.deadLetters(1)[0]
-			assert.True(t, bytes.Equal(tt.value, letter.Value))
-			assert.Len(t, letter.Headers, tt.headers)
-		})
-	}
+		c.redrive(topic, 1)
+		c.waitForCommit(0, 3)
+		letter := c.deadLetters(1)[0]
+		assert.True(t, bytes.Equal(tt.value, letter.Value))
+		assert.Len(t, letter.Headers, tt.headers)
+	})
 }
 
 func TestADeadLetterDoesNotGrowWhenItIsRejectedAgain(t *testing.T) {
@@ -79,22 +78,22 @@ func TestADeadLetterDoesNotGrowWhenItIsRejectedAgain(t *testing.T) {
 }
 
 func TestARejectionWaitsForAMissingTopic(t *testing.T) {
-	t.Parallel()
-	c, runs, log := newCluster(t, 1), runs{}, &logged{}
-	c.produce(0, "", "a")
-	r := rejecting(&runs)
-	r.Logger = log.warnings()
-	c.run(c.opts(), r, WithDeadLetterTopic("late"))
-	c.eventually(func() bool { return strings.Contains(log.String(), "UNKNOWN_TOPIC") }, "the failure is to be logged")
-	require.NoError(t, c.CreateTopic("late", 1, nil))
-	c.waitForCommit(0, 1)
-	assert.Equal(t, 1, runs.of("a"))
-	assert.Equal(t, 1, c.size("late"))
+	simulate(t, func(t *testing.T) {
+		c, runs, log := newCluster(t, 1), runs{}, &testkit.Log{}
+		c.produce(0, "", "a")
+		r := rejecting(&runs)
+		r.Logger = warnings(log)
+		c.run(c.opts(), r, WithDeadLetterTopic("late"))
+		log.Await(t, "UNKNOWN_TOPIC")
+		require.NoError(t, c.CreateTopic("late", 1, nil))
+		c.waitForCommit(0, 1)
+		assert.Equal(t, 1, runs.of("a"))
+		assert.Equal(t, 1, c.size("late"))
+	})
 }
 
 func TestADeadLetterIsConfirmedWhateverTheClientProducesLike(t *testing.T) {
-	t.Parallel()
-	together(t, map[string][]kgo.Opt{
+	simulateEach(t, map[string][]kgo.Opt{
 		"no acks":         {kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite()},
 		"transactions":    {kgo.TransactionalID("billing")},
 		"manual flushing": {kgo.ManualFlushing()},

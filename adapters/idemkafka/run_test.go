@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func withID(id string, value []byte) *kgo.Record {
@@ -32,28 +33,26 @@ func (c *cluster) transact(end kgo.TransactionEndTry, records ...*kgo.Record) {
 }
 
 func TestAbortedRecordsAreSkippedAndLeaveNoLag(t *testing.T) {
-	t.Parallel()
-	for name, tt := range map[string]struct {
+	type isolation struct {
 		opts []kgo.Opt
 		want []string
-	}{
+	}
+	simulateEach(t, map[string]isolation{
 		"by default":       {nil, []string{"a80"}},
 		"unless asked for": {[]kgo.Opt{kgo.FetchIsolationLevel(kgo.ReadUncommitted())}, []string{"a100", "b5", "c7"}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			c, runs := newCluster(t, 1), runs{}
-			c.transact(kgo.TryAbort, withID("a", []byte("100")), withID("b", []byte("5")))
-			c.transact(kgo.TryCommit, withID("a", []byte("80")))
-			c.run(c.opts(tt.opts...), &Receiver{Guard: newGuard(t), Handle: func(_ context.Context, d *Delivery) error {
-				runs.add(idOf(d) + string(d.Msg().Value))
-				return nil
-			}}, WithID(HeaderID("id")))
-			c.waitForCommit(0, 5)
-			c.transact(kgo.TryAbort, withID("c", []byte("7")))
-			c.waitForCommit(0, 7)
-			assert.Equal(t, tt.want, runs.all())
-		})
-	}
+	}, func(t *testing.T, tt isolation) {
+		c, runs := newCluster(t, 1), runs{}
+		c.transact(kgo.TryAbort, withID("a", []byte("100")), withID("b", []byte("5")))
+		c.transact(kgo.TryCommit, withID("a", []byte("80")))
+		c.run(c.opts(tt.opts...), &Receiver{Guard: newGuard(t), Handle: func(_ context.Context, d *Delivery) error {
+			runs.add(idOf(d) + string(d.Msg().Value))
+			return nil
+		}}, WithID(HeaderID("id")))
+		c.waitForCommit(0, 5)
+		c.transact(kgo.TryAbort, withID("c", []byte("7")))
+		c.waitForCommit(0, 7)
+		assert.Equal(t, tt.want, runs.Items())
+	})
 }
 
 func TestTheDefaultID(t *testing.T) {
@@ -86,52 +85,54 @@ func TestNewDeliveryWorksWithAReceiver(t *testing.T) {
 }
 
 func TestRunRefusesWrongUse(t *testing.T) {
-	t.Parallel()
-	c, r, letters := newCluster(t, 1), &Receiver{Handle: succeed}, WithDeadLetterTopic(dead)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	require.ErrorIs(t, Run(ctx, c.opts(), nil, 1), idem.ErrInvalidReceiver)
-	require.ErrorIs(t, Run(ctx, c.opts(), &Receiver{}, 1), idem.ErrInvalidReceiver)
-	require.ErrorIs(t, Run(ctx, c.opts(), r, 0), idem.ErrInvalidReceiver)
-	for text, err := range map[string]error{
-		"WithRebalanceWait(-1s)":   Run(ctx, c.opts(), r, 1, WithRebalanceWait(-time.Second)),
-		"group was not specified":  Run(ctx, c.opts(kgo.ConsumerGroup("")), r, 1),
-		"name no topic":            Run(ctx, c.opts(kgo.ConsumeTopics()), r, 1),
-		`topic "orders.dead"`:      Run(ctx, c.opts(kgo.ConsumeTopics(topic, dead)), r, 1, letters),
-		"kgo.ConsumeExcludeTopics": Run(ctx, c.opts(kgo.ConsumeRegex(), kgo.ConsumeTopics("orders.*")), r, 1, letters),
-	} {
-		require.ErrorIs(t, err, idem.ErrInvalidOption, text)
-		require.ErrorContains(t, err, text)
-	}
+	simulate(t, func(t *testing.T) {
+		c, r, letters := newCluster(t, 1), &Receiver{Handle: succeed}, WithDeadLetterTopic(dead)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
+		defer cancel()
+		require.ErrorIs(t, Run(ctx, c.opts(), nil, 1), idem.ErrInvalidReceiver)
+		require.ErrorIs(t, Run(ctx, c.opts(), &Receiver{}, 1), idem.ErrInvalidReceiver)
+		require.ErrorIs(t, Run(ctx, c.opts(), r, 0), idem.ErrInvalidReceiver)
+		for text, err := range map[string]error{
+			"WithRebalanceWait(-1s)":   Run(ctx, c.opts(), r, 1, WithRebalanceWait(-time.Second)),
+			"group was not specified":  Run(ctx, c.opts(kgo.ConsumerGroup("")), r, 1),
+			"name no topic":            Run(ctx, c.opts(kgo.ConsumeTopics()), r, 1),
+			`topic "orders.dead"`:      Run(ctx, c.opts(kgo.ConsumeTopics(topic, dead)), r, 1, letters),
+			"kgo.ConsumeExcludeTopics": Run(ctx, c.opts(kgo.ConsumeRegex(), kgo.ConsumeTopics("orders.*")), r, 1, letters),
+		} {
+			require.ErrorIs(t, err, idem.ErrInvalidOption, text)
+			require.ErrorContains(t, err, text)
+		}
+	})
 }
 
 func TestAPatternMayExcludeTheDeadLetters(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	c.produce(0, "", "a")
-	opts := c.opts(kgo.ConsumeRegex(), kgo.ConsumeTopics("orders.*"), kgo.ConsumeExcludeTopics(`\.dead$`))
-	c.run(opts, &Receiver{Handle: succeed}, WithDeadLetterTopic(dead))
-	c.waitForCommit(0, 1)
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.produce(0, "", "a")
+		opts := c.opts(kgo.ConsumeRegex(), kgo.ConsumeTopics("orders.*"), kgo.ConsumeExcludeTopics(`\.dead$`))
+		c.run(opts, &Receiver{Handle: succeed}, WithDeadLetterTopic(dead))
+		c.waitForCommit(0, 1)
+	})
 }
 
 func TestTheDeadLettersCannotBeAddedLater(t *testing.T) {
-	t.Parallel()
-	m := newCluster(t, 1).join(WithDeadLetterTopic(dead))
-	m.client.AddConsumeTopics(dead)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	_, err := m.Next(ctx)
-	require.ErrorIs(t, err, idem.ErrInvalidOption)
+	simulate(t, func(t *testing.T) {
+		m := newCluster(t, 1).join(WithDeadLetterTopic(dead))
+		m.client.AddConsumeTopics(dead)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
+		defer cancel()
+		_, err := m.Next(ctx)
+		require.ErrorIs(t, err, idem.ErrInvalidOption)
+	})
 }
 
 func TestACleanStopCommitsInSpiteOfTrouble(t *testing.T) {
-	t.Parallel()
-	for name, fault := range map[string]kfake.Fault{
+	simulateEach(t, map[string]kfake.Fault{
 		"two commits fail": {Count: 2},
 		"no metadata is allowed": {Count: -1, Err: kerr.OffsetMetadataTooLarge, When: func(req kmsg.Request) bool {
 			return *req.(*kmsg.OffsetCommitRequest).Topics[0].Partitions[0].Metadata != ""
 		}},
-	} {
+	}, func(t *testing.T, fault kfake.Fault) {
 		c := newCluster(t, 1)
 		fault.Keys = []kmsg.Key{kmsg.OffsetCommit}
 		c.Fault(fault)
@@ -139,8 +140,8 @@ func TestACleanStopCommitsInSpiteOfTrouble(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		r := &Receiver{Logger: slog.New(slog.DiscardHandler), Handle: func(context.Context, *Delivery) error { stop(); return nil }}
 		require.NoError(t, Run(ctx, c.opts(kgo.WithContext(ctx)), r, 1))
-		assert.EqualValues(t, 1, c.committed(0).Offset, name)
-	}
+		assert.EqualValues(t, 1, c.committed(0).Offset)
+	})
 }
 
 type panickingWriter struct{}
@@ -148,14 +149,15 @@ type panickingWriter struct{}
 func (panickingWriter) Write([]byte) (int, error) { panic("no log") }
 
 func TestPanicsOfTheProgramsFunctionsStopNothing(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetCommit}})
-	c.produce(0, "", "no id", "id:no group", "id:good:group")
-	field := func(r *kgo.Record, i int) string { return strings.Split(string(r.Value), ":")[i] }
-	c.run(c.opts(), &Receiver{Guard: newGuard(t), MaxAttempts: 1, Handle: succeed, Group: func(d *Delivery) string { return field(d.Msg(), 2) }},
-		WithID(func(r *kgo.Record) (string, error) { return field(r, 1), nil }),
-		WithDeadLetterTopic(dead), WithLogger(slog.New(slog.NewTextHandler(panickingWriter{}, nil))))
-	c.waitForCommit(0, 3)
-	assert.Equal(t, 2, c.size(dead))
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetCommit}})
+		c.produce(0, "", "no id", "id:no group", "id:good:group")
+		field := func(r *kgo.Record, i int) string { return strings.Split(string(r.Value), ":")[i] }
+		c.run(c.opts(), &Receiver{Guard: newGuard(t), MaxAttempts: 1, Handle: succeed, Group: func(d *Delivery) string { return field(d.Msg(), 2) }},
+			WithID(func(r *kgo.Record) (string, error) { return field(r, 1), nil }),
+			WithDeadLetterTopic(dead), WithLogger(slog.New(slog.NewTextHandler(panickingWriter{}, nil))))
+		c.waitForCommit(0, 3)
+		assert.Equal(t, 2, c.size(dead))
+	})
 }

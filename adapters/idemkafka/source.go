@@ -27,7 +27,7 @@ type Source struct {
 	maxAhead     int                             // bytes of records that wait to be handed out
 	closeTimeout time.Duration                   // for Run to commit and leave the group
 
-	sending          sync.Mutex // held during a commit
+	sending          chan struct{} // a lock, held during a commit; a wait for a mutex would stop the clock of testing/synctest
 	commitWarnings   backoff.Throttle
 	health           health
 	inheritingTopics sync.Map // the names of those whose inherited idem-id has been logged
@@ -67,6 +67,7 @@ func newSource(id func(*Delivery) (string, error), opts []Option) (*Source, erro
 	s := &Source{
 		id: id, revokeWait: 10 * time.Second, maxAhead: 64 << 20, maxUnsettled: idem.MaxUnsettled, maxMetadata: 4096,
 		partitions: make(map[place]*partition), commits: make(groupCommits), closeTimeout: 15 * time.Second,
+		sending: make(chan struct{}, 1),
 	}
 	for i, opt := range opts {
 		if opt == nil {
