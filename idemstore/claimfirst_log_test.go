@@ -3,10 +3,7 @@
 package idemstore_test
 
 import (
-	"bytes"
 	"context"
-	"log/slog"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestClaimFirstLogsWhatRunCannotReturn(t *testing.T) {
@@ -29,10 +27,10 @@ func TestClaimFirstLogsWhatRunCannotReturn(t *testing.T) {
 	} {
 		t.Run(want, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var log bytes.Buffer
+				var log testkit.Log
 				store := new(flaky)
 				store.down("Renew", "Complete")
-				f := &idemstore.ClaimFirst{Store: store, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+				f := &idemstore.ClaimFirst{Store: store, Logger: log.Logger()}
 				var key string
 				_, err := f.Run(t.Context(), claimOf("a"), 5*time.Minute, func(ctx context.Context) ([]byte, error) {
 					key = idemstore.IDFrom(ctx)
@@ -42,7 +40,7 @@ func TestClaimFirstLogsWhatRunCannotReturn(t *testing.T) {
 				time.Sleep(time.Minute)
 				afterALease(t, store)
 				require.NoError(t, f.Close(t.Context()))
-				require.Equal(t, 1, strings.Count(log.String(), want))
+				require.Len(t, log.Lines(want), 1)
 				require.Regexp(t, want+".* key="+key, log.String())
 			})
 		})

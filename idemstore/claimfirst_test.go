@@ -3,9 +3,7 @@
 package idemstore_test
 
 import (
-	"bytes"
 	"context"
-	"log/slog"
 	"runtime"
 	"slices"
 	"strings"
@@ -19,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestShortWorkTakesTwoCallsOfTheStore(t *testing.T) {
@@ -354,9 +353,9 @@ func TestBadInputToClaimFirst(t *testing.T) {
 // TestTheLogHasOneLineForAnOutageAndOneForItsEnd, however many claims wait.
 func TestTheLogHasOneLineForAnOutageAndOneForItsEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var log bytes.Buffer
+		var log testkit.Log
 		store := new(flaky)
-		f := &idemstore.ClaimFirst{Store: store, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+		f := &idemstore.ClaimFirst{Store: store, Logger: log.Logger()}
 		store.down("Complete")
 		for _, name := range []string{"a", "b", "c"} {
 			_, err := f.Run(t.Context(), claimOf(name), time.Hour, returns(""))
@@ -364,12 +363,12 @@ func TestTheLogHasOneLineForAnOutageAndOneForItsEnd(t *testing.T) {
 		}
 		time.Sleep(10*time.Second + 1)
 		synctest.Wait()
-		assert.Equal(t, 1, strings.Count(log.String(), "\n"))
+		assert.Len(t, log.Lines(), 1)
 		assert.Contains(t, log.String(), "level=WARN")
 		assert.Contains(t, log.String(), errDown.Error())
 		store.on(nil)
 		require.NoError(t, f.Close(t.Context()))
-		assert.Equal(t, 2, strings.Count(log.String(), "\n"))
+		assert.Len(t, log.Lines(), 2)
 	})
 }
 

@@ -3,22 +3,19 @@
 package idemstore
 
 import (
-	"bytes"
 	"context"
 	"log/slog"
 	"strconv"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/stretchr/testify/require"
 )
 
-func logTo(log *bytes.Buffer) Option {
-	return WithLogger(slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug})))
-}
+func logTo(log *testkit.Log) Option { return WithLogger(log.LoggerAt(slog.LevelDebug)) }
 
 // handle reports whether the message's handler ran.
 func handle(t *testing.T, g *Guard, id idem.Identity) bool {
@@ -87,7 +84,7 @@ func TestTheLogCountsEveryDroppedCompletion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSharedStore()
 		s.down.Store(true)
-		var log bytes.Buffer
+		var log testkit.Log
 		g := newTestGuard(t, s, logTo(&log))
 		g.completions.pending.Store(maxPending)
 		drop := func(name string, n int) {
@@ -106,7 +103,7 @@ func TestTheLogCountsEveryDroppedCompletion(t *testing.T) {
 		synctest.Wait() // the guard may probe, and log, at this instant
 		handle(t, g, order)
 		require.Contains(t, log.String(), "dropped=7 ", "or when the store is back")
-		require.Equal(t, 3, strings.Count(log.String(), "dropped="))
+		require.Len(t, log.Lines("dropped="), 3)
 	})
 }
 
@@ -114,20 +111,22 @@ func TestLookupsThatFailAreLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSharedStore()
 		handle(t, newTestGuard(t, s), order)
-		var log bytes.Buffer
+		var log testkit.Log
 		g := newTestGuard(t, blindStore{s}, logTo(&log))
 		require.Equal(t, idem.InFlight, second(g.TryBegin(t.Context(), order)))
 		require.NoError(t, g.Wait(t.Context(), order))
-		require.Equal(t, 1, strings.Count(log.String(), "claims can't be read"))
+		require.Len(t, log.Lines("claims can't be read"), 1)
 	})
 }
 
 func TestDoLogsDuplicatesToTheGuardsLogger(t *testing.T) {
-	var log bytes.Buffer
-	g := newTestGuard(t, NewMemory(), logTo(&log))
-	require.True(t, handle(t, g, order))
-	require.False(t, handle(t, g, order))
-	require.Contains(t, log.String(), `duplicate skipped" queue=orders id=order-1`)
+	synctest.Test(t, func(t *testing.T) {
+		var log testkit.Log
+		g := newTestGuard(t, NewMemory(), logTo(&log))
+		require.True(t, handle(t, g, order))
+		require.False(t, handle(t, g, order))
+		require.Contains(t, log.String(), `duplicate skipped" queue=orders id=order-1`)
+	})
 }
 
 // panickingStore panics on completions while it is down.

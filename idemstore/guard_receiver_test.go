@@ -5,7 +5,6 @@ package idemstore
 import (
 	"context"
 	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // The tests of this file run in simulated time: a sleep is a handler's work or an outage.
@@ -174,7 +174,8 @@ func TestAClaimThatExpiredBeforeItsResponseDoesNotBegin(t *testing.T) {
 	})
 }
 
-// The run begins during a short cut, without a claim, and goes on long after it.
+// The run begins during a short cut, without a claim, and goes on long after it. A release
+// that has failed precedes the other writes of its id.
 func TestARunThatFailedOpenIsClaimedWhenTheStoreIsBack(t *testing.T) {
 	for name, isRetry := range map[string]bool{"a new message": false, "a retry": true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -204,8 +205,8 @@ func TestARunThatFailedOpenIsClaimedWhenTheStoreIsBack(t *testing.T) {
 
 func TestAGuardDoesNotTakeItsUnreleasedClaimForAnothers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store, log := newSharedStore(), new(strings.Builder)
-		guard, err := NewGuard(store, "billing", WithLogger(slog.New(slog.NewTextHandler(log, nil))))
+		store, log := newSharedStore(), new(testkit.Log)
+		guard, err := NewGuard(store, "billing", WithLogger(log.Logger()))
 		require.NoError(t, err)
 		claim, _ := guard.TryBegin(t.Context(), idem.ID("a"))
 		store.cutFor(2 * time.Second)

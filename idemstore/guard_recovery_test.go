@@ -33,6 +33,7 @@ func timeToRetry(t *testing.T, s Store, fault func(*Guard), opts ...Option) time
 	return took
 }
 
+// A guard doesn't wait for a claim that it has given up.
 func TestARetryFailsOpenOnAReadOnlyStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fullStore{newSharedStore()}

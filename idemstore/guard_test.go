@@ -3,13 +3,11 @@
 package idemstore
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"log/slog"
 	"math/rand/v2"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -17,6 +15,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -97,30 +96,32 @@ func newTestGuard(t testing.TB, s Store, opts ...Option) *Guard {
 var order = idem.IDAt("order-1", "orders")
 
 func TestGuardRoundTrips(t *testing.T) {
-	s := newSharedStore()
-	here, there := newTestGuard(t, s), newTestGuard(t, s)
-	calls := func(what string, want int32, do func()) {
-		s.calls.Store(0)
-		do()
-		require.Equal(t, want, s.calls.Load(), what)
-	}
-	calls("a new message", 2, func() {
-		c, state := here.TryBegin(t.Context(), order)
-		require.Equal(t, idem.Begun, state)
-		here.Complete(t.Context(), c)
-	})
-	completed := func(g *Guard) func() {
-		return func() {
-			_, state := g.TryBegin(t.Context(), order)
-			require.Equal(t, idem.Completed, state)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSharedStore()
+		here, there := newTestGuard(t, s), newTestGuard(t, s)
+		calls := func(what string, want int32, do func()) {
+			s.calls.Store(0)
+			do()
+			require.Equal(t, want, s.calls.Load(), what)
 		}
-	}
-	calls("a copy that this process knows", 0, completed(here))
-	calls("a copy that another process knows", 2, completed(there))
-	calls("the same copy again", 0, completed(there))
-	calls("a message without an id", 0, func() {
-		_, state := here.TryBegin(t.Context(), idem.ID(""))
-		require.Equal(t, idem.Begun, state)
+		calls("a new message", 2, func() {
+			c, state := here.TryBegin(t.Context(), order)
+			require.Equal(t, idem.Begun, state)
+			here.Complete(t.Context(), c)
+		})
+		completed := func(g *Guard) func() {
+			return func() {
+				_, state := g.TryBegin(t.Context(), order)
+				require.Equal(t, idem.Completed, state)
+			}
+		}
+		calls("a copy that this process knows", 0, completed(here))
+		calls("a copy that another process knows", 2, completed(there))
+		calls("the same copy again", 0, completed(there))
+		calls("a message without an id", 0, func() {
+			_, state := here.TryBegin(t.Context(), idem.ID(""))
+			require.Equal(t, idem.Begun, state)
+		})
 	})
 }
 
@@ -205,22 +206,26 @@ func TestRenewalsEndWithTheLeaseOfTheMemory(t *testing.T) {
 }
 
 func TestALostReplyDoesNotLockTheMessageOut(t *testing.T) {
-	s := newSharedStore()
-	s.lost.Store(true)
-	g := newTestGuard(t, s)
-	c, state := g.TryBegin(t.Context(), order)
-	require.Equal(t, idem.Begun, state)
-	require.Equal(t, []string{"claim", "claim", "lookup"}, s.steps, "the second call finds the claim of the first")
-	g.Complete(t.Context(), c)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSharedStore()
+		s.lost.Store(true)
+		g := newTestGuard(t, s)
+		c, state := g.TryBegin(t.Context(), order)
+		require.Equal(t, idem.Begun, state)
+		require.Equal(t, []string{"claim", "claim", "lookup"}, s.steps, "the second call finds the claim of the first")
+		g.Complete(t.Context(), c)
+	})
 }
 
 func TestARefusedClaimIsNotBegunBecauseTheLookUpFails(t *testing.T) {
-	s := newSharedStore()
-	here, there := newTestGuard(t, s), newTestGuard(t, &blindStore{s})
-	c, _ := here.TryBegin(t.Context(), order)
-	_, state := there.TryBegin(t.Context(), order)
-	require.Equal(t, idem.InFlight, state)
-	here.Complete(t.Context(), c)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSharedStore()
+		here, there := newTestGuard(t, s), newTestGuard(t, &blindStore{s})
+		c, _ := here.TryBegin(t.Context(), order)
+		_, state := there.TryBegin(t.Context(), order)
+		require.Equal(t, idem.InFlight, state)
+		here.Complete(t.Context(), c)
+	})
 }
 
 // blindStore fails to look claims up.
@@ -231,8 +236,8 @@ func (blindStore) Lookup(context.Context, ID) (Record, bool, error) { return Rec
 func TestWhileTheStoreIsDownTheMemoryDecides(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSharedStore()
-		var log bytes.Buffer
-		g := newTestGuard(t, s, WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		var log testkit.Log
+		g := newTestGuard(t, s, WithLogger(log.Logger()))
 		s.down.Store(true)
 		for range 1000 {
 			for _, want := range []idem.State{idem.Begun, idem.Completed} {
@@ -249,8 +254,8 @@ func TestWhileTheStoreIsDownTheMemoryDecides(t *testing.T) {
 		require.NoError(t, closeWithin(t, g, time.Minute))
 		_, state := newTestGuard(t, s).TryBegin(t.Context(), order)
 		require.Equal(t, idem.Completed, state, "the completions have reached the store")
-		require.Equal(t, 1, strings.Count(log.String(), "the store fails"))
-		require.Equal(t, 1, strings.Count(log.String(), "the store is back"))
+		require.Len(t, log.Lines("the store fails"), 1)
+		require.Len(t, log.Lines("the store is back"), 1)
 	})
 }
 
@@ -294,8 +299,8 @@ func (s fullStore) Lookup(ctx context.Context, id ID) (Record, bool, error) {
 func TestAStoreThatCanOnlyBeReadIsDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fullStore{newSharedStore()}
-		var log bytes.Buffer
-		g := newTestGuard(t, s, FailClosed(), WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		var log testkit.Log
+		g := newTestGuard(t, s, FailClosed(), WithLogger(log.Logger()))
 		c, _ := g.TryBegin(t.Context(), idem.ID("before"))
 		g.Complete(t.Context(), c)
 		s.down.Store(true)
@@ -304,7 +309,7 @@ func TestAStoreThatCanOnlyBeReadIsDown(t *testing.T) {
 		_, err := idem.Do(ctx, g, order, func(context.Context) error { return nil })
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.True(t, g.StoreDown())
-		require.Equal(t, 1, strings.Count(log.String(), "the store fails"))
+		require.Len(t, log.Lines("the store fails"), 1)
 		require.NotContains(t, log.String(), "the store is back")
 		require.Less(t, s.calls.Load(), int32(800), "calls in a minute")
 	})
@@ -438,18 +443,20 @@ func beginTwice(t *testing.T, s *sharedStore, hangs, other *Guard) (late, c idem
 }
 
 func TestAMessageThatRanTwiceIsLogged(t *testing.T) {
-	s := newSharedStore()
-	var log bytes.Buffer
-	hangs, other := newTestGuard(t, s, WithLogger(slog.New(slog.NewTextHandler(&log, nil)))), newTestGuard(t, s)
-	late, c := beginTwice(t, s, hangs, other)
-	other.Complete(t.Context(), c)
-	require.Empty(t, log.String())
-	done, _, _ := s.Memory.Lookup(t.Context(), hangs.id(order))
-	hangs.Complete(t.Context(), late)
-	after, _, _ := s.Memory.Lookup(t.Context(), hangs.id(order))
-	require.Equal(t, done.Token, after.Token, "the completion is still there")
-	require.Contains(t, log.String(), "handled twice")
-	require.Contains(t, log.String(), "queue=orders id=order-1")
+	synctest.Test(t, func(t *testing.T) {
+		s := newSharedStore()
+		var log testkit.Log
+		hangs, other := newTestGuard(t, s, WithLogger(log.Logger())), newTestGuard(t, s)
+		late, c := beginTwice(t, s, hangs, other)
+		other.Complete(t.Context(), c)
+		require.Empty(t, log.String())
+		done, _, _ := s.Memory.Lookup(t.Context(), hangs.id(order))
+		hangs.Complete(t.Context(), late)
+		after, _, _ := s.Memory.Lookup(t.Context(), hangs.id(order))
+		require.Equal(t, done.Token, after.Token, "the completion is still there")
+		require.Contains(t, log.String(), "handled twice")
+		require.Contains(t, log.String(), "queue=orders id=order-1")
+	})
 }
 
 // During an outage claims end. The copies that wait for them must not run before the completions
@@ -624,32 +631,36 @@ func TestARunningMessageKeepsItsClaimAfterAnOutage(t *testing.T) {
 }
 
 func TestACancelledContextIsNoFailureOfTheStore(t *testing.T) {
-	s := newSharedStore()
-	g := newTestGuard(t, s)
-	ctx, cancel := context.WithCancel(t.Context())
-	c, _ := g.TryBegin(ctx, order)
-	cancel()
-	g.Complete(ctx, c)
-	require.False(t, g.StoreDown())
-	_, state := newTestGuard(t, s).TryBegin(t.Context(), order)
-	require.Equal(t, idem.Completed, state)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSharedStore()
+		g := newTestGuard(t, s)
+		ctx, cancel := context.WithCancel(t.Context())
+		c, _ := g.TryBegin(ctx, order)
+		cancel()
+		g.Complete(ctx, c)
+		require.False(t, g.StoreDown())
+		_, state := newTestGuard(t, s).TryBegin(t.Context(), order)
+		require.Equal(t, idem.Completed, state)
+	})
 }
 
 func TestGuardForget(t *testing.T) {
-	s := newSharedStore()
-	g := newTestGuard(t, s)
-	c, _ := g.TryBegin(t.Context(), order)
-	g.Complete(t.Context(), c)
-	found, err := g.Forget(t.Context(), order)
-	require.NoError(t, err)
-	require.True(t, found)
-	c, state := g.TryBegin(t.Context(), order)
-	require.Equal(t, idem.Begun, state)
-	found, err = newTestGuard(t, s).Forget(t.Context(), order)
-	require.NoError(t, err)
-	require.False(t, found, "it is running")
-	g.Complete(t.Context(), c)
-	require.Equal(t, idem.Completed, second(newTestGuard(t, s).TryBegin(t.Context(), order)))
+	synctest.Test(t, func(t *testing.T) {
+		s := newSharedStore()
+		g := newTestGuard(t, s)
+		c, _ := g.TryBegin(t.Context(), order)
+		g.Complete(t.Context(), c)
+		found, err := g.Forget(t.Context(), order)
+		require.NoError(t, err)
+		require.True(t, found)
+		c, state := g.TryBegin(t.Context(), order)
+		require.Equal(t, idem.Begun, state)
+		found, err = newTestGuard(t, s).Forget(t.Context(), order)
+		require.NoError(t, err)
+		require.False(t, found, "it is running")
+		g.Complete(t.Context(), c)
+		require.Equal(t, idem.Completed, second(newTestGuard(t, s).TryBegin(t.Context(), order)))
+	})
 }
 
 // orderedStore counts renewals, and those beside or after the release of their claim.

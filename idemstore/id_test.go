@@ -6,8 +6,10 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/paging"
 )
 
 func TestDifferentWorkHasDifferentIDs(t *testing.T) {
@@ -68,4 +70,21 @@ func TestWhatARecordAnswers(t *testing.T) {
 			}
 		})
 	}
+}
+
+func FuzzParseCursor(f *testing.F) {
+	for _, cursor := range []string{"", "ab", "zz", paging.After(idemstore.ID{0xab})} {
+		f.Add(cursor)
+	}
+	f.Fuzz(func(t *testing.T, cursor string) {
+		after, err := paging.Parse(cursor, 1)
+		switch {
+		case cursor == "":
+			require.Equal(t, []byte{}, after)
+		case err == nil:
+			require.Equal(t, strings.ToLower(cursor), paging.After(idemstore.ID(after)))
+		default:
+			require.NotRegexp(t, `^[0-9a-f]{64}$`, cursor)
+		}
+	})
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"strings"
 	"testing"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // What needs a transaction is tested by pgstore and sqlstore, with package inboxtest.
@@ -34,12 +34,12 @@ func (r failsAfterWork) Run(ctx context.Context, _ idemstore.Claim, _ time.Durat
 }
 
 func TestInboxLogsAMissingIDOnce(t *testing.T) {
-	var logs strings.Builder
+	var logs testkit.Log
 	handle := idemstore.Inbox(&idemstore.ClaimFirst{Store: idemstore.NewMemory()}, "billing", handlesNothing, inboxLogTo(&logs))
 	for range 3 {
 		assert.Equal(t, "handled", inboxtest.Receive(handle, "", nil))
 	}
-	assert.Equal(t, 1, strings.Count(logs.String(), "has no id"))
+	assert.Len(t, logs.Lines("has no id"), 1)
 	assert.Equal(t, io.EOF, handle(t.Context(), &inboxtest.Delivery{IDErr: io.EOF}))
 }
 
@@ -81,7 +81,7 @@ func TestInboxAfterAFailedCommit(t *testing.T) {
 		{idemstore.ErrLost, handlesNothing, "handled", "elsewhere too"},
 		{idemstore.ErrKept, handlesNothing, "rejected", "won't run again"},
 	} {
-		var logs strings.Builder
+		var logs testkit.Log
 		handle := idemstore.Inbox(failsAfterWork{c.err}, "billing", c.handle, inboxLogTo(&logs))
 		assert.Equal(t, c.event, inboxtest.Receive(handle, "m1", nil))
 		assert.Regexp(t, c.log, logs.String())
@@ -111,11 +111,11 @@ func TestInboxHandlerSucceedsAfterItsCancellation(t *testing.T) {
 }
 
 func TestAConcurrentDuplicateDoesNotHideAFailureInTheLog(t *testing.T) {
-	var logs strings.Builder
+	var logs testkit.Log
 	runner := &scriptedRunner{idemstore.ErrRunning}
 	r := &idem.Receiver[*inboxtest.Delivery]{
 		Handle:  idemstore.Inbox(runner, "billing", handlesNothing),
-		Logger:  slog.New(slog.NewTextHandler(&logs, nil)),
+		Logger:  logs.Logger(),
 		Backoff: func(int) time.Duration { runner.err = nil; return time.Millisecond },
 	}
 	require.NoError(t, r.Receive(t.Context(), &inboxtest.Delivery{ID: "duplicate"}))

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 var refundClaim = idemstore.Claim{ID: idemstore.NewID("refund"), Fingerprint: idemstore.NewFingerprint(1)}
@@ -112,9 +113,9 @@ func TestOnceTellsAnOutageFromOtherErrors(t *testing.T) {
 
 func TestOnceWarnsOfAResultThatCannotBeReplayed(t *testing.T) {
 	type refund struct{ Delay fmt.Stringer }
-	var logs strings.Builder
+	var logs testkit.Log
 	defer slog.SetDefault(slog.Default())
-	slog.SetDefault(slog.New(slog.NewTextHandler(&logs, nil)))
+	slog.SetDefault(logs.Logger())
 	idemstore.ForgetUndecodableTypes()
 	for i, value := range []refund{{}, {time.Second}, {time.Minute}} {
 		got, _, err := onceReturning(&idemstore.ClaimFirst{Store: idemstore.NewMemory()}, refundClaim, value)

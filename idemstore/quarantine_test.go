@@ -21,6 +21,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // The tests of this file run in simulated time: a sleep is a handler's work or an outage.
@@ -124,15 +125,17 @@ func TestQuarantineRejectsAfterTwoDeathsAloneAndLetsARedriveRun(t *testing.T) {
 }
 
 func TestQuarantineKeepsItsStoredFormat(t *testing.T) {
-	store := idemstore.NewMemory()
-	d := newInvoice("killer")
-	id, _ := d.Identity()
-	for _, number := range []string{"0", "1", "2"} {
-		mark := idemstore.Claim{ID: idemstore.NewID("quarantine", "invoices", id.ID, id.Destination, number), Token: idemstore.NewToken()}
-		_, err := store.Claim(t.Context(), mark, 24*time.Hour-quarantineLease)
-		require.NoError(t, err)
-	}
-	assert.ErrorIs(t, quarantined(store, mustNotRun(t))(t.Context(), d), idemstore.ErrQuarantined)
+	synctest.Test(t, func(t *testing.T) {
+		store := idemstore.NewMemory()
+		d := newInvoice("killer")
+		id, _ := d.Identity()
+		for _, number := range []string{"0", "1", "2"} {
+			mark := idemstore.Claim{ID: idemstore.NewID("quarantine", "invoices", id.ID, id.Destination, number), Token: idemstore.NewToken()}
+			_, err := store.Claim(t.Context(), mark, 24*time.Hour-quarantineLease)
+			require.NoError(t, err)
+		}
+		assert.ErrorIs(t, quarantined(store, mustNotRun(t))(t.Context(), d), idemstore.ErrQuarantined)
+	})
 }
 
 func TestAMarkIsNoInterruptedWork(t *testing.T) {
@@ -156,8 +159,8 @@ func TestTheSuspectsOfOneCrashShareAWarning(t *testing.T) {
 			die(t, store, newInvoice(id), 1)
 		}
 		die(t, store, newInvoice("killer"), 1)
-		var log strings.Builder
-		handle := quarantined(store, renders, idemstore.WithQuarantineLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		var log testkit.Log
+		handle := quarantined(store, renders, idemstore.WithQuarantineLogger(log.Logger()))
 		for _, id := range ids {
 			require.NoError(t, handle(t.Context(), newInvoice(id)))
 		}
@@ -181,8 +184,8 @@ func TestQuarantineHoldsBackAMessageThatCannotBeRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, d := idemstore.NewMemory(), newInvoice("killer")
 		die(t, store, d, 3)
-		var logs strings.Builder
-		handle := quarantined(store, mustNotRun(t), idemstore.WithQuarantineLogger(slog.New(slog.NewTextHandler(&logs, nil))))
+		var logs testkit.Log
+		handle := quarantined(store, mustNotRun(t), idemstore.WithQuarantineLogger(logs.Logger()))
 
 		d.rejectErr = errDown
 		err := handle(t.Context(), d)
@@ -197,14 +200,16 @@ func TestQuarantineHoldsBackAMessageThatCannotBeRejected(t *testing.T) {
 }
 
 func TestQuarantineCallsTheStoreOnlyForRedeliveries(t *testing.T) {
-	store, d := new(flaky), newInvoice("a")
-	handle := quarantined(store, renders, idemstore.WithQuarantineLease(time.Hour))
-	d.first = true
-	require.NoError(t, handle(t.Context(), d))
-	assert.Empty(t, store.made())
-	d.first = false
-	require.NoError(t, handle(t.Context(), d))
-	assert.Equal(t, []string{"Claim", "Release"}, store.made())
+	synctest.Test(t, func(t *testing.T) {
+		store, d := new(flaky), newInvoice("a")
+		handle := quarantined(store, renders, idemstore.WithQuarantineLease(time.Hour))
+		d.first = true
+		require.NoError(t, handle(t.Context(), d))
+		assert.Empty(t, store.made())
+		d.first = false
+		require.NoError(t, handle(t.Context(), d))
+		assert.Equal(t, []string{"Claim", "Release"}, store.made())
+	})
 }
 
 func TestQuarantineKeepsTheEvidenceUntilASuspectIsFinished(t *testing.T) {
@@ -339,16 +344,18 @@ func TestQuarantineEndsAWaitWithoutAFailure(t *testing.T) {
 }
 
 func TestQuarantineBeginsNoRunThatIsLostWhileItIsMarked(t *testing.T) {
-	store, d := new(flaky), newInvoice("a")
-	waitCtx, lose := context.WithCancel(t.Context())
-	defer lose()
-	d.waitCtx = waitCtx
-	store.on(func(_ context.Context, _ string, call func() error) error {
-		lose()
-		return call()
+	synctest.Test(t, func(t *testing.T) {
+		store, d := new(flaky), newInvoice("a")
+		waitCtx, lose := context.WithCancel(t.Context())
+		defer lose()
+		d.waitCtx = waitCtx
+		store.on(func(_ context.Context, _ string, call func() error) error {
+			lose()
+			return call()
+		})
+		assert.True(t, idem.IsTransient(quarantined(store, mustNotRun(t))(t.Context(), d)))
+		assert.Zero(t, countMarks(t, store))
 	})
-	assert.True(t, idem.IsTransient(quarantined(store, mustNotRun(t))(t.Context(), d)))
-	assert.Zero(t, countMarks(t, store))
 }
 
 func TestQuarantineGivesAHandlerItsWholeTimeoutAndNoMore(t *testing.T) {
@@ -411,6 +418,7 @@ func TestQuarantineLetsGoOfAHandlerThatHangs(t *testing.T) {
 	}
 }
 
+// That includes a handler that outlasts Drain.
 func TestQuarantineLeavesNoMarkAtAStop(t *testing.T) {
 	for name, test := range map[string]struct {
 		timeout time.Duration
@@ -452,8 +460,8 @@ func TestQuarantineGoesOnWhileItsStoreIsDown(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			store := new(flaky)
 			die(t, store, newInvoice("99"), 1)
-			var logs strings.Builder
-			handle := quarantined(store, renders, idemstore.WithQuarantineLogger(slog.New(slog.NewTextHandler(&logs, nil))))
+			var logs testkit.Log
+			handle := quarantined(store, renders, idemstore.WithQuarantineLogger(logs.Logger()))
 			r := oneAttempt(handle, time.Second)
 			store.on(fault)
 			start := time.Now()
@@ -461,7 +469,7 @@ func TestQuarantineGoesOnWhileItsStoreIsDown(t *testing.T) {
 				assert.NoError(t, r.Receive(t.Context(), newInvoice(fmt.Sprint(i))), name)
 			}
 			assert.Less(t, time.Since(start), 3*time.Second, name)
-			assert.Equal(t, 1, strings.Count(logs.String(), "messages run without marks"), name)
+			assert.Len(t, logs.Lines("messages run without marks"), 1, name)
 
 			time.Sleep(time.Minute)
 			store.on(nil)
@@ -499,13 +507,13 @@ func TestQuarantineRemovesTheMarksOfARejectionAfterAnOutage(t *testing.T) {
 func TestQuarantineWithoutAnID(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, keyed, broken := idemstore.NewMemory(), newInvoice(""), newInvoice("partial")
-		var logs strings.Builder
-		handle := quarantined(crashing{store}, renders, idemstore.WithQuarantineLogger(slog.New(slog.NewTextHandler(&logs, nil))))
+		var logs testkit.Log
+		handle := quarantined(crashing{store}, renders, idemstore.WithQuarantineLogger(logs.Logger()))
 		broken.IDErr = errWork
 		require.NoError(t, handle(t.Context(), newInvoice("")))
 		require.NoError(t, handle(t.Context(), broken))
 		assert.Zero(t, countMarks(t, store))
-		assert.Equal(t, 1, strings.Count(logs.String(), "a message has no id"))
+		assert.Len(t, logs.Lines("a message has no id"), 1)
 
 		keyed.key = "payload"
 		die(t, store, keyed, 3)

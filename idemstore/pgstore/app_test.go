@@ -14,6 +14,7 @@ import (
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const long = time.Hour
@@ -32,7 +33,7 @@ type app struct {
 // newApp returns an app whose pool is changed by the functions.
 func newApp(t testing.TB, change ...func(*pgxpool.Config)) *app {
 	t.Helper()
-	return newAppAt(t, pgtest.DSN(), pgtest.Schema(t), change...)
+	return newAppAt(t, testkit.Postgres.URL(), pgtest.Schema(t), change...)
 }
 
 func newAppAt(t testing.TB, dsn, schema string, change ...func(*pgxpool.Config)) *app {
@@ -58,6 +59,12 @@ func (a *app) count(from string, args ...any) (n int) {
 	return n
 }
 
+// await waits until there are n such rows.
+func (a *app) await(n int, from string, args ...any) {
+	a.t.Helper()
+	testkit.Eventually(a.t, fmt.Sprint(n, " rows in ", from), func() bool { return a.count(from, args...) == n })
+}
+
 func (a *app) payments() int { a.t.Helper(); return a.count("payments") }
 func (a *app) claims() int   { a.t.Helper(); return a.count("idem_claims") }
 
@@ -73,7 +80,7 @@ func (a *app) pay(ctx context.Context) ([]byte, error) {
 
 // run runs work for the claim of that name.
 func (a *app) run(name string, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
-	ctx, cancel := context.WithTimeout(a.t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(a.t.Context(), testkit.Patience)
 	defer cancel()
 	return a.runIn(ctx, name, work)
 }

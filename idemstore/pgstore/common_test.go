@@ -15,12 +15,13 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/internal/sqltest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
 func newSubject(t testing.TB, timeout time.Duration, change ...func(*pgxpool.Config)) *sqltest.Subject {
-	a, logs := newApp(t), &sqltest.Log{}
-	pool := pgtest.Pool(t, pgtest.DSN(), append(change, pgtest.Param("search_path", a.schema))...)
+	a, logs := newApp(t), &testkit.Log{}
+	pool := pgtest.Pool(t, testkit.Postgres.URL(), append(change, pgtest.Param("search_path", a.schema))...)
 	s := New(pool, WithSchema(a.schema), WithWindow(sqltest.Window), WithLogger(logs.Logger()), WithCallTimeout(timeout))
 	return &sqltest.Subject{
 		Dialect: "PostgreSQL", Store: s, Runner: s.InTx(pgx.TxOptions{}), Log: logs,
@@ -86,11 +87,11 @@ func TestFirstBatchInEachExecMode(t *testing.T) {
 func TestMigrateWarnsOfAnotherTableInTheSearchPath(t *testing.T) {
 	schema := pgtest.Schema(t)
 	// Read-only, so that no table is left in the schema public.
-	pool := pgtest.Pool(t, pgtest.DSN(), pgtest.Param("search_path", schema), pgtest.Param("default_transaction_read_only", "on"))
-	var logs sqltest.Log
+	pool := pgtest.Pool(t, testkit.Postgres.URL(), pgtest.Param("search_path", schema), pgtest.Param("default_transaction_read_only", "on"))
+	var logs testkit.Log
 	_ = New(pool, WithLogger(logs.Logger()), WithSchema("public")).Migrate(t.Context())
-	assert.Zero(t, logs.Count("another table"))
+	assert.Empty(t, logs.Lines("another table"))
 	_ = New(pool, WithLogger(logs.Logger())).Migrate(t.Context())
-	assert.Equal(t, 1, logs.Count("another table"))
-	assert.Equal(t, 1, logs.Count(schema))
+	assert.Len(t, logs.Lines("another table"), 1)
+	assert.Len(t, logs.Lines(schema), 1)
 }

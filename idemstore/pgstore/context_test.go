@@ -4,20 +4,21 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
 func TestDBIsTheTransactionOnThatPool(t *testing.T) {
 	a := newApp(t)
-	other := pgtest.Pool(t, pgtest.DSN())
+	other := pgtest.Pool(t, testkit.Postgres.URL())
 	assert.Equal(t, DBTX(a.pool), DB(t.Context(), a.pool), "outside")
 	var work context.Context
 	a.first("k", func(ctx context.Context) ([]byte, error) {
@@ -61,14 +62,14 @@ func TestTransactionsOnTwoPools(t *testing.T) {
 
 func TestWarnings(t *testing.T) {
 	a := newApp(t)
-	other := pgtest.Pool(t, pgtest.DSN())
+	other := pgtest.Pool(t, testkit.Postgres.URL())
 	elsewhere := func(ctx context.Context) ([]byte, error) {
 		DB(ctx, other)
 		return nil, nil
 	}
 	a.Runner = a.InTx(pgx.TxOptions{})
-	unused := func() int { return logged.count("without using its transaction", "context_test.go") }
-	asked := func() int { return logged.count("asked for another pool", "context_test.go") }
+	unused := func() int { return len(logged.Lines("without using its transaction", "context_test.go")) }
+	asked := func() int { return len(logged.Lines("asked for another pool", "context_test.go")) }
 	before, askedBefore := unused(), asked()
 	a.first("uses it", a.pay)
 	assert.Equal(t, before, unused())
@@ -165,7 +166,7 @@ func TestRunInsideIsRunningElsewhere(t *testing.T) {
 // TestBeginTellsOfItsCommit: under ClaimFirst, committed work never runs again.
 func TestBeginTellsOfItsCommit(t *testing.T) {
 	a := newApp(t)
-	a.Runner = &idemstore.ClaimFirst{Store: a.Store}
+	a.Runner = &idemstore.ClaimFirst{Store: storetest.Patient(a.Store)}
 	for name, end := range map[string]func(context.Context, pgx.Tx) error{
 		"commit":   func(ctx context.Context, tx pgx.Tx) error { return tx.Commit(ctx) },
 		"rollback": func(ctx context.Context, tx pgx.Tx) error { return tx.Rollback(ctx) },
@@ -201,7 +202,7 @@ func TestBeginTellsOfItsCommit(t *testing.T) {
 // TestCommitOfBeginIsLost: the payment may have been made.
 func TestCommitOfBeginIsLost(t *testing.T) {
 	a, proxy := proxied(t)
-	a.Runner = &idemstore.ClaimFirst{Store: New(a.admin, WithSchema(a.schema))}
+	a.Runner = &idemstore.ClaimFirst{Store: storetest.Patient(New(a.admin, WithSchema(a.schema)))}
 	_, err := a.run("k", func(ctx context.Context) ([]byte, error) {
 		tx, err := Begin(ctx, a.pool)
 		require.NoError(t, err)
@@ -244,13 +245,13 @@ func TestHooksOfARolledBackSavepointDoNotRun(t *testing.T) {
 
 func TestBeginOutlastsTheIdleTimeout(t *testing.T) {
 	a := newApp(t)
-	a.Runner = &idemstore.ClaimFirst{Store: a.Store}
+	a.Runner = &idemstore.ClaimFirst{Store: storetest.Patient(a.Store)}
 	_, err := a.run("k", func(ctx context.Context) ([]byte, error) {
 		tx, err := Begin(ctx, a.pool)
 		require.NoError(t, err)
 		_, err = tx.Exec(ctx, "SET LOCAL idle_in_transaction_session_timeout = 20")
 		require.NoError(t, err)
-		require.Eventually(t, func() bool { return a.count("pg_stat_activity WHERE pid = $1", tx.Conn().PgConn().PID()) == 0 }, time.Minute, 10*time.Millisecond)
+		a.await(0, "pg_stat_activity WHERE pid = $1", tx.Conn().PgConn().PID())
 		return nil, tx.Commit(ctx)
 	})
 	require.Error(t, err)

@@ -13,12 +13,13 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestEnqueuer(t *testing.T) {
 	t.Parallel()
 	relayStore, outbox := newOutboxStore(t)
-	store := New(pgtest.Pool(t, pgtest.DSN()), WithSchema(relayStore.schema))
+	store := New(pgtest.Pool(t, testkit.Postgres.URL()), WithSchema(relayStore.schema))
 	require.NoError(t, store.Migrate(t.Context()))
 	events, event := outbox.Enqueuer(store.pool), idemoutbox.Message{Topic: "billed"}
 

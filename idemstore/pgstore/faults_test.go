@@ -15,7 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // proxied returns an app whose connections go through a proxy. They send each text, so
@@ -67,7 +69,7 @@ func TestCommitIsLost(t *testing.T) {
 func TestAllIdleConnectionsWereCut(t *testing.T) {
 	proxy := pgtest.NewProxy(t, pgtest.Addr())
 	a := newApp(t, proxy.Use(), pgtest.MaxConns(8))
-	for range 10 {
+	for range testkit.ByTier(2, 2, 10) {
 		var idle []*pgxpool.Conn
 		for range 8 {
 			conn, err := a.pool.Acquire(t.Context())
@@ -121,13 +123,8 @@ func TestCutAnywhere(t *testing.T) {
 // need a moment to notice that a connection is gone.
 func (a *app) insist(name string) int {
 	a.t.Helper()
-	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
-		if _, err := a.run(name, a.pay); err == nil {
-			return a.payments()
-		}
-	}
-	a.t.Fatalf("%s never succeeds", name)
-	return 0
+	testkit.Eventually(a.t, name+" succeeds", func() bool { _, err := a.run(name, a.pay); return err == nil })
+	return a.payments()
 }
 
 // TestCallerHangsUpBeforeAStatement: pgx doesn't send it, and the server would commit the
@@ -187,7 +184,7 @@ func TestCallerHangsUpDuringTheCommit(t *testing.T) {
 // claim would say "done" of a payment that was rolled back.
 func TestCallerHangsUpDuringACommitOfBegin(t *testing.T) {
 	a, proxy := proxied(t)
-	a.Runner = &idemstore.ClaimFirst{Store: New(a.admin, WithSchema(a.schema))}
+	a.Runner = &idemstore.ClaimFirst{Store: storetest.Patient(New(a.admin, WithSchema(a.schema)))}
 	ctx := hangUpAtTheCommit(t, proxy)
 	_, err := a.runIn(ctx, "k", func(ctx context.Context) ([]byte, error) {
 		tx, err := Begin(ctx, a.pool)

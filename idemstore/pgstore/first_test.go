@@ -77,7 +77,7 @@ func TestFirstWaits(t *testing.T) {
 				assert.NoError(t, err)
 				assert.Equal(t, name == "rollback", second)
 			})
-			a.await("pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%' || $1 || '%'", a.schema)
+			a.await(1, "pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%' || $1 || '%'", a.schema)
 			require.NoError(t, end(tx, ctx))
 			wg.Wait()
 		})

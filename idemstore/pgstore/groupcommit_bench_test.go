@@ -13,6 +13,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // BenchmarkGroupCommit runs a shared guard with empty handlers, by turns with group commit and with
@@ -59,7 +60,7 @@ func (l guardLoad) newGuards(b *testing.B, change func(*Store)) []*idemstore.Gua
 	schema := pgtest.Schema(b)
 	var guards []*idemstore.Guard
 	for range l.replicas {
-		store := New(pgtest.Pool(b, pgtest.DSN(), pgtest.MaxConns(l.conns)), WithSchema(schema))
+		store := New(pgtest.Pool(b, testkit.Postgres.URL(), pgtest.MaxConns(l.conns)), WithSchema(schema))
 		require.NoError(b, store.Migrate(b.Context()))
 		change(store)
 		guard, err := idemstore.NewGuard(store, "billing", idemstore.FailClosed())

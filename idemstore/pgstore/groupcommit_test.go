@@ -18,9 +18,11 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/groupcommit"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
 	"github.com/idem-go/idem/idemtest"
 	"github.com/idem-go/idem/internal/batch"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // groupingStore sends every claim and completion that it can in a group, even if it is the only one.
@@ -49,6 +51,7 @@ func newGroupTest(t *testing.T, size int, change ...func(*pgxpool.Config)) *grou
 	g := &groupTest{app: newApp(t, change...), formed: make(chan struct{}, 100)}
 	alwaysGroup(g.Store)
 	g.groups.overflow = nil
+	g.sweeper.Delete = deleteNothing // it would lock expired rows
 	// A placeholder stays in flight, so the writes after it linger until their group is full.
 	g.groups.batcher = batch.New(batch.Limits{Size: size, InFlight: 2, Linger: time.Hour},
 		func(ctx context.Context, queued []queuedWrite) ([]batch.Result[groupOutcome], error) {
@@ -75,7 +78,7 @@ var wasWritten, wasRefused = writeResult{written: true}, writeResult{}
 func (g *groupTest) start(ctx context.Context, w claimWrite) func() writeResult {
 	result := make(chan writeResult, 1)
 	go func() {
-		ctx, cancel := context.WithTimeout(groupcommit.Allow(ctx), 30*time.Second)
+		ctx, cancel := context.WithTimeout(groupcommit.Allow(ctx), testkit.Patience)
 		defer cancel()
 		written, err := g.write(ctx, w)
 		result <- writeResult{written, err}
@@ -128,10 +131,11 @@ func TestGroupsKeepTheContractOfAStore(t *testing.T) {
 	inEachWay(t, func(t *testing.T, way func(*pgxpool.Config)) {
 		s := alwaysGroup(newApp(t, way).Store)
 		idemtest.TestStore(t, func(*testing.T) idemstore.Store { return s })
-		require.Zero(t, logged.count("a group of claims failed", s.schema))
+		require.Empty(t, logged.Lines("a group of claims failed", s.schema))
 	})
 }
 
+// In a group too, a claim isn't won a second time by its own token.
 func TestAGroupHasOneCommitAndAResultForEachWrite(t *testing.T) {
 	inEachWay(t, func(t *testing.T, way func(*pgxpool.Config)) {
 		g := newGroupTest(t, 8, way)
@@ -178,7 +182,7 @@ func TestALockedRowDoesNotHoldUpItsGroup(t *testing.T) {
 			unlock()
 			require.Equal(t, wasWritten, locked(), sql)
 		}
-		require.Zero(t, logged.count("a group of claims failed", g.schema))
+		require.Empty(t, logged.Lines("a group of claims failed", g.schema))
 	})
 }
 
@@ -194,7 +198,7 @@ func TestAnErrorInAGroupStaysWithItsWrite(t *testing.T) {
 				require.ErrorContains(t, bad().err, "23505")
 				require.Equal(t, wasWritten, good())
 				require.Equal(t, 2, g.claims())
-				require.Equal(t, 1, logged.count("a group of claims failed", g.schema))
+				require.Len(t, logged.Lines("a group of claims failed", g.schema), 1)
 			})
 		})
 	}
@@ -228,9 +232,7 @@ func TestStalledGroupsDoNotHoldUpLaterWrites(t *testing.T) {
 	var stalled []func() writeResult
 	for i := range 3 {
 		stalled = append(stalled, g.start(t.Context(), completing(claiming(fmt.Sprint(i)))))
-		require.Eventually(t, func() bool {
-			return g.count("pg_locks WHERE relation = 'gate'::regclass AND NOT granted") == len(stalled)
-		}, 10*time.Second, 10*time.Millisecond, "group %d reaches the server", i)
+		g.await(len(stalled), "pg_locks WHERE relation = 'gate'::regclass AND NOT granted")
 	}
 	require.Equal(t, wasWritten, g.start(t.Context(), claiming("later"))())
 	unlock()
@@ -282,7 +284,7 @@ func TestTheSameIDTwiceInAGroup(t *testing.T) {
 		}
 		first, second = g.start(t.Context(), completing(winner)), g.start(t.Context(), completing(winner))
 		require.Equal(t, []writeResult{wasWritten, wasWritten}, []writeResult{first(), second()})
-		require.Zero(t, logged.count("a group of claims failed", g.schema))
+		require.Empty(t, logged.Lines("a group of claims failed", g.schema))
 	})
 }
 
@@ -307,14 +309,16 @@ func TestAGroupWhoseResponseIsLostIsRepeated(t *testing.T) {
 // Three replicas, one of them without group commit, get the same messages in different orders.
 func TestOverlappingGroupsRunEachMessageOnce(t *testing.T) {
 	inEachWay(t, func(t *testing.T, way func(*pgxpool.Config)) {
-		a := newApp(t, way)
+		a := newApp(t, way, pgtest.MaxConns(3))
 		a.groups = nil
-		newReplica := func() *Store { return New(pgtest.Pool(t, pgtest.DSN(), way, pgtest.MaxConns(3)), WithSchema(a.schema)) }
+		newReplica := func() *Store {
+			return New(pgtest.Pool(t, testkit.Postgres.URL(), way, pgtest.MaxConns(3)), WithSchema(a.schema))
+		}
 		var runs [100]atomic.Int64
 		var deliveries sync.WaitGroup
 		random := rand.New(rand.NewPCG(1, 2))
 		for _, store := range []*Store{newReplica(), newReplica(), a.Store} {
-			guard, err := idemstore.NewGuard(store, "billing", idemstore.FailClosed())
+			guard, err := idemstore.NewGuard(storetest.Patient(store), "billing", idemstore.FailClosed(), idemstore.WithLease(long))
 			require.NoError(t, err)
 			for _, i := range random.Perm(len(runs)) {
 				deliveries.Go(func() {
@@ -336,11 +340,11 @@ func TestOverlappingGroupsRunEachMessageOnce(t *testing.T) {
 
 func TestOnlyTheCallsOfAGuardAreGrouped(t *testing.T) {
 	g := newGroupTest(t, 1)
-	_, err := (&idemstore.ClaimFirst{Store: g.Store}).Run(t.Context(), claimOf("a"), long, g.pay)
+	_, err := (&idemstore.ClaimFirst{Store: storetest.Patient(g.Store)}).Run(t.Context(), claimOf("a"), long, g.pay)
 	require.NoError(t, err)
 	require.Empty(t, g.formed)
 
-	guard, err := idemstore.NewGuard(g.Store, "billing", idemstore.FailClosed())
+	guard, err := idemstore.NewGuard(storetest.Patient(g.Store), "billing", idemstore.FailClosed())
 	require.NoError(t, err)
 	_, err = idem.Do(t.Context(), guard, idem.ID("a"), func(context.Context) error { return nil })
 	require.NoError(t, err)

@@ -15,13 +15,14 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
 func TestInboxAndOnce(t *testing.T) {
 	t.Parallel()
 	schema, proxy := pgtest.Schema(t), testproxy.New(t, pgtest.Addr())
-	a := newAppAt(t, pgtest.DSN(), schema, func(cfg *pgxpool.Config) {
+	a := newAppAt(t, testkit.Postgres.URL(), schema, func(cfg *pgxpool.Config) {
 		cfg.ConnConfig.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", proxy.Addr())
 		}
@@ -38,7 +39,7 @@ func TestInboxAndOnce(t *testing.T) {
 			return err
 		},
 		Hang: func(ctx context.Context) error {
-			_, err := DB(ctx, a.pool).Exec(ctx, "SELECT pg_sleep(3)")
+			_, err := DB(ctx, a.pool).Exec(ctx, "SELECT pg_sleep(0.2)")
 			return err
 		},
 		Fail: func(ctx context.Context) error {

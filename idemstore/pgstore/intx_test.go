@@ -95,8 +95,8 @@ func TestOneConnectionIsEnough(t *testing.T) {
 	assert.Equal(t, 3, a.payments())
 }
 
-// TestCopiesHoldNoConnection: requests of one key don't use up the pool while the first of
-// them runs.
+// TestCopiesHoldNoConnection: a duplicate is refused at once, so requests of one key don't use up
+// the pool while the first of them runs.
 func TestCopiesHoldNoConnection(t *testing.T) {
 	a := newApp(t, pgtest.MaxConns(2))
 	a.first("k", func(ctx context.Context) ([]byte, error) {
@@ -156,7 +156,7 @@ func (a *app) claimMeanwhile(do func()) {
 	require.NoError(a.t, err)
 	var second sync.WaitGroup
 	second.Go(do)
-	a.await("pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%' || $1 || '%'", a.schema)
+	a.await(1, "pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%' || $1 || '%'", a.schema)
 	require.NoError(a.t, tx.Commit(a.t.Context()))
 	second.Wait()
 }
@@ -196,7 +196,8 @@ func TestClaimThatIsGoneBeforeTheLookup(t *testing.T) {
 	})
 }
 
-// TestClaimOfACrashedHostBecomesFree looks at the setting that ends its transaction.
+// TestClaimOfACrashedHostBecomesFree looks at the setting that ends its transaction. A
+// session's own timeout counts, if it has one.
 func TestClaimOfACrashedHostBecomesFree(t *testing.T) {
 	const setting = "idle_in_transaction_session_timeout"
 	for own, want := range map[string]string{"0": "1min", "5min": "5min"} {

@@ -3,7 +3,6 @@ package pgstore
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
@@ -101,25 +100,17 @@ func TestCallIsUnderWay(t *testing.T) {
 	_, err := a.run("k", func(ctx context.Context) ([]byte, error) {
 		paid, err := a.pay(ctx)
 		go func() {
-			_, err := DB(ctx, a.pool).Exec(context.WithoutCancel(ctx), "SELECT pg_sleep(60), '"+a.schema+"'")
+			_, err := DB(ctx, a.pool).Exec(context.WithoutCancel(ctx), "SELECT pg_sleep(600), '"+a.schema+"'")
 			strayed <- err
 		}()
-		a.await("pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%' || $1 || '%'", a.schema)
+		a.await(1, "pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%' || $1 || '%'", a.schema)
 		return paid, err
 	})
 	require.ErrorIs(t, err, errInUse)
 	assert.Error(t, <-strayed)
-	require.Eventually(t, func() bool {
-		return a.count("pg_stat_activity WHERE query LIKE '%' || $1 || '%'", "pg_sleep(60), '"+a.schema) == 0
-	}, 20*time.Second, time.Millisecond, "the session ends, and its claim with it")
+	a.await(0, "pg_stat_activity WHERE query LIKE '%' || $1 || '%'", "pg_sleep(600), '"+a.schema) // the session ends, and its claim with it
 	a.first("k", a.pay)
 	assert.Equal(t, 1, a.payments())
-}
-
-// await waits until there is one such row.
-func (a *app) await(from string, args ...any) {
-	a.t.Helper()
-	require.Eventually(a.t, func() bool { return a.count(from, args...) == 1 }, 20*time.Second, time.Millisecond)
 }
 
 func TestResultsThatNobodyHasClosed(t *testing.T) {

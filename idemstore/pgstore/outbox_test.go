@@ -14,12 +14,13 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // newOutboxStore returns a store in a schema that has the outbox's tables.
 func newOutboxStore(t *testing.T, change ...func(*pgxpool.Config)) (*Store, *Outbox) {
 	schema := pgtest.Schema(t)
-	store := New(pgtest.Pool(t, pgtest.DSN(), change...), WithSchema(schema))
+	store := New(pgtest.Pool(t, testkit.Postgres.URL(), change...), WithSchema(schema))
 	outbox := store.Outbox(t.Name())
 	require.NoError(t, outbox.Migrate(t.Context()))
 	return store, outbox
@@ -50,7 +51,7 @@ func TestOutbox(t *testing.T) {
 func TestOutboxMigrateCreatesAnySchema(t *testing.T) {
 	t.Parallel()
 	schema := pgtest.Schema(t) + `"@outbox {now};`
-	pool := pgtest.Pool(t, pgtest.DSN())
+	pool := pgtest.Pool(t, testkit.Postgres.URL())
 	defer pool.Exec(t.Context(), "DROP SCHEMA "+pgx.Identifier{schema}.Sanitize()+" CASCADE")
 	outbox := New(pool, WithSchema(schema)).Outbox("billing")
 
@@ -80,12 +81,14 @@ func TestOutboxCommitWakesTheRelay(t *testing.T) {
 	relay := &idemoutbox.Relay{
 		Store:        store.Outbox(outbox.Name()),
 		PollInterval: time.Hour,
+		Lease:        time.Hour,
+		Timeout:      time.Hour,
 		Publisher: idemoutbox.PublisherFunc(func(_ context.Context, msgs []idemoutbox.Message) []error {
 			published <- msgs[0].ID
 			return []error{nil}
 		}),
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
 	go func() {
 		defer close(published)
@@ -192,7 +195,7 @@ func TestOutboxLoadsOnlyTheRowThatItChose(t *testing.T) {
 	t.Parallel()
 	store, outbox := newOutboxStore(t)
 	enqueueKeys(t, store.pool, outbox, 1, 1)
-	replacing := pgtest.Pool(t, pgtest.DSN(), func(c *pgxpool.Config) {
+	replacing := pgtest.Pool(t, testkit.Postgres.URL(), func(c *pgxpool.Config) {
 		c.PrepareConn = func(ctx context.Context, _ *pgx.Conn) (bool, error) {
 			_, err := store.pool.Exec(ctx, "UPDATE "+store.schema+".idem_outbox SET created_at = now()")
 			return true, err

@@ -11,10 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestMigrateFromManyNodes(t *testing.T) {
-	admin := pgtest.Pool(t, pgtest.DSN())
+	admin := pgtest.Pool(t, testkit.Postgres.URL())
 	schema := pgtest.Schema(t) + `_"new"` // which isn't there, and needs quotes
 	t.Cleanup(func() {
 		_, _ = admin.Exec(context.Background(), "DROP SCHEMA IF EXISTS "+pgx.Identifier{schema}.Sanitize()+" CASCADE")
@@ -22,7 +23,7 @@ func TestMigrateFromManyNodes(t *testing.T) {
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
-			s := New(pgtest.Pool(t, pgtest.DSN(), pgtest.MaxConns(1),
+			s := New(pgtest.Pool(t, testkit.Postgres.URL(), pgtest.MaxConns(1),
 				pgtest.Param("default_transaction_isolation", "serializable")), WithSchema(schema))
 			for range 2 {
 				assert.NoError(t, s.Migrate(t.Context()))

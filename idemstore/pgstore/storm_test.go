@@ -1,3 +1,5 @@
+//go:build slow
+
 package pgstore
 
 import (
@@ -28,9 +30,16 @@ import (
 )
 
 // TestStorm sends payments to two processes that share a database, and messages to a
-// consumer, while sessions, processes and the server are killed. make soak sends more.
+// consumer, while sessions, processes and the server are killed.
 func TestStorm(t *testing.T) {
 	storm(t, 1000, 25)
+}
+
+// TestSoak sends some 800 requests for each second of IDEM_SOAK, half a million by default.
+func TestSoak(t *testing.T) {
+	lasts, err := time.ParseDuration(cmp.Or(os.Getenv("IDEM_SOAK"), "10m"))
+	require.NoError(t, err)
+	storm(t, int(600*lasts.Seconds()), 500)
 }
 
 // storm sends so many payments, each with a key of its own, from clients that hang up, send
@@ -252,6 +261,13 @@ type replica struct {
 }
 
 const replicaVariable = "IDEM_PGSTORE_REPLICA"
+
+func init() {
+	if dsn := os.Getenv(replicaVariable); dsn != "" {
+		fmt.Fprintln(os.Stderr, serveReplica(dsn))
+		os.Exit(1)
+	}
+}
 
 func (r *replica) start() {
 	r.cmd = exec.Command(os.Args[0])

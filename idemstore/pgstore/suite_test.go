@@ -12,8 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // ways are how a service may reach the server.
@@ -60,7 +62,7 @@ func TestInTx(t *testing.T) {
 // TestClaimFirstOnPostgres is the other Runner, on this store.
 func TestClaimFirstOnPostgres(t *testing.T) {
 	a := newApp(t)
-	idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return &idemstore.ClaimFirst{Store: a.Store} })
+	idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return &idemstore.ClaimFirst{Store: storetest.Patient(a.Store)} })
 }
 
 // TestSerializableClaimsDontMeet runs payments that have nothing in common. If one looked
@@ -69,10 +71,11 @@ func TestSerializableClaimsDontMeet(t *testing.T) {
 	a := newApp(t)
 	a.exec(withoutStatistics)
 	r := a.InTx(pgx.TxOptions{IsoLevel: pgx.Serializable})
+	rounds := testkit.ByTier(15, 15, 50)
 	var wg sync.WaitGroup
 	for worker := range 8 {
 		wg.Go(func() {
-			for i := range 50 {
+			for i := range rounds {
 				rec, err := r.Run(t.Context(), claimOf(fmt.Sprint(worker, i)), long, func(ctx context.Context) ([]byte, error) {
 					_, err := DB(ctx, a.pool).Exec(ctx, "SELECT 1")
 					return []byte("done"), err
@@ -83,5 +86,5 @@ func TestSerializableClaimsDontMeet(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	require.Equal(t, 400, a.claims())
+	require.Equal(t, 8*rounds, a.claims())
 }

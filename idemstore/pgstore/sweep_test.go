@@ -4,28 +4,28 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
-// TestExpiredClaimsAreDeleted: nobody has to call anything for that.
+// TestExpiredClaimsAreDeleted: nobody has to call anything for that. One claim in a hundred starts a deletion.
 func TestExpiredClaimsAreDeleted(t *testing.T) {
-	a := newApp(t)
+	a := newApp(t, pgtest.Param("synchronous_commit", "off"))
 	a.exec(`INSERT INTO idem_claims SELECT sha256(n::text::bytea), '', '', true, NULL, now() - n * interval '1 s' FROM generate_series(1, 1500) n`)
-	first := claimOf("first")
 	n := 0
-	require.Eventually(t, func() bool {
-		n++
-		won, err := a.Claim(context.Background(), claimOf(fmt.Sprint(n)), long)
-		assert.True(t, won)
-		assert.NoError(t, err)
+	testkit.Eventually(t, "the expired claims are gone", func() bool {
+		for range 20 {
+			n++
+			won, err := a.Claim(t.Context(), claimOf(fmt.Sprint(n)), long)
+			require.NoError(t, err)
+			require.True(t, won)
+		}
 		return a.claims() <= n
-	}, 2*time.Minute, time.Microsecond)
-	_, found, err := a.Lookup(t.Context(), first.ID)
-	require.NoError(t, err)
-	assert.False(t, found)
+	})
 	assert.Equal(t, n, a.claims(), "those that have not expired stay")
 }
 

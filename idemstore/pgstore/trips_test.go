@@ -19,9 +19,11 @@ func counted(t *testing.T) (*app, *pgtest.Proxy) {
 	a := newApp(t, pgtest.MaxConns(1), proxy.Use(), func(cfg *pgxpool.Config) {
 		cfg.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
 	})
-	a.sweeper.Delete = func(context.Context) (int64, error) { return 0, nil }
+	a.sweeper.Delete = deleteNothing
 	return a, proxy
 }
+
+func deleteNothing(context.Context) (int64, error) { return 0, nil }
 
 // TestRoundTrips counts on the wire.
 func TestRoundTrips(t *testing.T) {

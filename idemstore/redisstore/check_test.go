@@ -6,6 +6,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 )
 
 // permissions are those that the README names.
@@ -13,9 +15,7 @@ const permissions = "~idem:* +set +get +del +pttl +eval +info"
 
 // connect returns a client of the default user, or of one whose password is its name.
 func (s *server) connect(t testing.TB, user string) *redis.Client {
-	client := redis.NewClient(&redis.Options{Addr: s.addr(), Username: user, Password: user, ContextTimeoutEnabled: true})
-	t.Cleanup(func() { _ = client.Close() })
-	return client
+	return newClient(t, &redis.Options{Addr: s.addr(), Username: user, Password: user})
 }
 
 // run runs a command whose arguments are separated by spaces.
@@ -43,9 +43,9 @@ func TestCheckFindsAServerThatRefusesWrites(t *testing.T) {
 	store := New(server.connect(t, ""))
 	for name, commands := range writeRefusals(t) {
 		server.run(t, commands[0])
-		require.Error(t, store.Check(t.Context()), name)
+		require.Error(t, store.Check(storetest.Context(t)), name)
 		server.run(t, commands[1])
-		require.NoError(t, store.Check(t.Context()), name)
+		require.NoError(t, store.Check(storetest.Context(t)), name)
 	}
 }
 
@@ -53,39 +53,39 @@ func TestCheckFindsEachMissingPermission(t *testing.T) {
 	server := startServer(t)
 	server.run(t, "ACL SETUSER billing on >billing "+permissions)
 	client := server.connect(t, "billing")
-	require.NoError(t, New(client).Check(t.Context()))
+	require.NoError(t, New(client).Check(storetest.Context(t)))
 	require.Zero(t, server.connect(t, "").DBSize(t.Context()).Val(), "the trial claim is gone")
 	testGuard(t, client)
 
 	for _, missing := range []string{"-@scripting", "resetkeys ~other:*", "-set", "-get", "-del", "-pttl"} {
 		server.run(t, "ACL SETUSER billing "+permissions+" "+missing)
-		require.ErrorContains(t, New(client).Check(t.Context()), "SET, GET, DEL, PTTL and EVAL on the keys idem:*", missing)
+		require.ErrorContains(t, New(client).Check(storetest.Context(t)), "SET, GET, DEL, PTTL and EVAL on the keys idem:*", missing)
 	}
 }
 
 func TestCheckTriesEveryNode(t *testing.T) {
+	t.Parallel()
 	check := func(t *testing.T, nodes []*server, client redis.UniversalClient) {
 		for _, node := range nodes {
-			require.NoError(t, New(client).Check(t.Context()))
+			require.NoError(t, New(client).Check(storetest.Context(t)))
 			node.run(t, "ACL SETUSER default -eval")
-			require.ErrorContains(t, New(client).Check(t.Context()), "NOPERM")
+			require.ErrorContains(t, New(client).Check(storetest.Context(t)), "NOPERM")
 			node.run(t, "ACL SETUSER default +eval")
 		}
 	}
 	t.Run("cluster", func(t *testing.T) {
+		t.Parallel()
 		nodes, cluster := startCluster(t)
 		check(t, nodes, cluster)
 	})
 	t.Run("ring", func(t *testing.T) {
-		a, b := startServer(t), startServer(t)
-		ring := redis.NewRing(&redis.RingOptions{Addrs: map[string]string{"a": a.addr(), "b": b.addr()}})
-		defer ring.Close()
-		check(t, []*server{a, b}, ring)
+		nodes, ring := startRing(t)
+		check(t, nodes, ring)
 	})
 }
 
 func TestCheckFailsOnARingWithoutALiveShard(t *testing.T) {
 	ring := redis.NewRing(&redis.RingOptions{})
 	defer ring.Close()
-	require.ErrorContains(t, New(ring).Check(t.Context()), "none of the ring's shards is up")
+	require.ErrorContains(t, New(ring).Check(storetest.Context(t)), "none of the ring's shards is up")
 }

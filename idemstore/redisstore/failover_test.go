@@ -12,7 +12,8 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -21,15 +22,14 @@ import (
 const messages = 20
 
 func newGuard(t *testing.T, client redis.UniversalClient, opts ...idemstore.Option) *idemstore.Guard {
-	guard, err := idemstore.NewGuard(New(client), t.Name(), opts...)
+	guard, err := idemstore.NewGuard(storetest.Patient(New(client)), t.Name(), opts...)
 	require.NoError(t, err)
 	return guard
 }
 
 // deliver delivers the messages of a queue concurrently, and returns how many of them ran.
 func deliver(t *testing.T, guard *idemstore.Guard, queue string) int {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+	ctx := storetest.Context(t)
 	var runs atomic.Int64
 	var deliveries sync.WaitGroup
 	for i := range messages {
@@ -48,6 +48,7 @@ func deliver(t *testing.T, guard *idemstore.Guard, queue string) int {
 func TestAServerThatRefusesWritesStillStopsDuplicates(t *testing.T) {
 	for name, commands := range writeRefusals(t) {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			server := startServer(t)
 			client := server.connect(t, "")
 			require.Equal(t, messages, deliver(t, newGuard(t, client), "before"))
@@ -69,12 +70,12 @@ func TestALookupDoesNotWaitBehindWrites(t *testing.T) {
 	server := startServer(t)
 	client := server.connect(t, "")
 	client.AddHook(&stalledWrites{until: t.Context().Done()})
-	store := New(client)
+	store, ctx := New(client), storetest.Context(t)
 	var lookups sync.WaitGroup
 	for range messages {
-		go func() { _, _ = store.Claim(t.Context(), newClaim(), time.Minute) }()
+		go func() { _, _ = store.Claim(ctx, newClaim(), time.Minute) }()
 		lookups.Go(func() {
-			_, _, err := store.Lookup(t.Context(), newClaim().ID)
+			_, _, err := store.Lookup(ctx, newClaim().ID)
 			assert.NoError(t, err)
 		})
 	}
@@ -108,9 +109,9 @@ func startSentinel(t *testing.T) sentinelSetup {
 	master := startServer(t)
 	replica := startServer(t, "--replicaof", "127.0.0.1", master.port)
 	direct := replica.connect(t, "")
-	eventually(t, func() bool { return direct.InfoMap(t.Context()).Item("Replication", "master_link_status") == "up" })
+	testkit.Eventually(t, "the replica is linked", func() bool { return direct.InfoMap(t.Context()).Item("Replication", "master_link_status") == "up" })
 
-	sentinel := &server{port: servers.FreePort(t), args: []string{"--sentinel"}, config: filepath.Join(t.TempDir(), "sentinel.conf")}
+	sentinel := &server{port: testkit.FreePort(t), args: []string{"--sentinel"}, config: filepath.Join(t.TempDir(), "sentinel.conf")}
 	config := "sentinel monitor claims 127.0.0.1 " + master.port + " 1\n" +
 		"sentinel known-replica claims 127.0.0.1 " + replica.port + "\n" +
 		"sentinel down-after-milliseconds claims 3000\n" +
@@ -124,17 +125,13 @@ func startSentinel(t *testing.T) sentinelSetup {
 	return sentinelSetup{master: master, replica: replica, sentinel: sentinel.connect(t, ""), client: client}
 }
 
-func eventually(t *testing.T, condition func() bool) {
-	t.Helper()
-	require.Eventually(t, condition, time.Minute, 20*time.Millisecond)
-}
-
 func TestAGuardFollowsSentinel(t *testing.T) {
+	testkit.Slow(t)
 	for name, failover := range map[string]func(*testing.T, sentinelSetup){
 		"the master is killed": func(_ *testing.T, s sentinelSetup) { s.master.kill() },
 		"a planned failover": func(t *testing.T, s sentinelSetup) {
-			eventually(t, func() bool { return s.sentinel.Do(t.Context(), "SENTINEL", "FAILOVER", "claims").Err() == nil })
-			eventually(t, func() bool { return s.client.InfoMap(t.Context()).Item("Server", "tcp_port") == s.replica.port })
+			testkit.Eventually(t, "the failover begins", func() bool { return s.sentinel.Do(t.Context(), "SENTINEL", "FAILOVER", "claims").Err() == nil })
+			testkit.Eventually(t, "the client follows", func() bool { return s.client.InfoMap(t.Context()).Item("Server", "tcp_port") == s.replica.port })
 
 			// The limit that the manual names: the old master still takes claims, and they are lost.
 			require.Equal(t, messages, deliver(t, newGuard(t, s.master.connect(t, "")), "lost"))
@@ -144,12 +141,12 @@ func TestAGuardFollowsSentinel(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := startSentinel(t)
-			require.NoError(t, New(s.client).Check(t.Context()))
+			require.NoError(t, New(s.client).Check(storetest.Context(t)))
 			guard := newGuard(t, s.client, idemstore.FailClosed())
 			require.Equal(t, messages, deliver(t, guard, "before"))
 			replica := s.replica.connect(t, "")
 			s.master.run(t, "SET replicated yes")
-			eventually(t, func() bool { return replica.Get(t.Context(), "replicated").Err() == nil })
+			testkit.Eventually(t, "the replica has caught up", func() bool { return replica.Get(t.Context(), "replicated").Err() == nil })
 
 			failover(t, s)
 

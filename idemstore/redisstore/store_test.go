@@ -2,41 +2,41 @@ package redisstore
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"math"
 	"net"
-	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/idemtest"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// beforeTimeouts is short of the 5 s after which the client, or a call without a deadline, gives up.
-const beforeTimeouts = 4 * time.Second
-
-func connect(t testing.TB) *redis.Client {
-	url := os.Getenv("IDEM_REDIS_URL")
-	if url == "" {
-		url = "redis://127.0.0.1:6379/0"
-	}
-	options, err := redis.ParseURL(url)
-	require.NoError(t, err)
+// newClient returns a client that has no timeout of its own but Patience, until the test ends.
+func newClient(t testing.TB, options *redis.Options) *redis.Client {
 	options.ContextTimeoutEnabled = true
+	options.DialTimeout, options.ReadTimeout, options.WriteTimeout = testkit.Patience, testkit.Patience, testkit.Patience
 	client := redis.NewClient(options)
 	t.Cleanup(func() { _ = client.Close() })
-	if err := client.Ping(t.Context()).Err(); err != nil {
-		servers.Missing(t, "Redis", "IDEM_REDIS_URL", options.Addr, err)
-	}
+	return client
+}
+
+// connect returns a client of the shared server.
+func connect(t testing.TB) *redis.Client {
+	options, err := redis.ParseURL(testkit.Redis.URL())
+	require.NoError(t, err)
+	client := newClient(t, options)
+	testkit.Redis.Require(t, client.Ping(t.Context()).Err())
 	return client
 }
 
@@ -44,9 +44,7 @@ func connect(t testing.TB) *redis.Client {
 func connectWith(t testing.TB, change func(*redis.Options)) *redis.Client {
 	options := *connect(t).Options()
 	change(&options)
-	client := redis.NewClient(&options)
-	t.Cleanup(func() { _ = client.Close() })
-	return client
+	return newClient(t, &options)
 }
 
 func TestStore(t *testing.T) {
@@ -60,7 +58,7 @@ func TestAClaimOfAnUnknownFormatIsRunning(t *testing.T) {
 	for _, value := range []string{"", "\x80 from the next release", "\x41short", "\x43 no place for a fingerprint"} {
 		id := newClaim().ID
 		require.NoError(t, client.Set(t.Context(), key(id), value, time.Minute).Err())
-		rec, found, err := New(client).Lookup(t.Context(), id)
+		rec, found, err := New(client).Lookup(storetest.Context(t), id)
 		require.NoError(t, err, "%q", value)
 		require.True(t, found)
 		require.False(t, rec.Done)
@@ -72,33 +70,59 @@ func TestAClaimOfAnUnknownFormatIsRunning(t *testing.T) {
 func TestMemoryOfAClaim(t *testing.T) {
 	client := connect(t)
 	c := newClaim()
-	require.NoError(t, New(client).Complete(t.Context(), c, nil, time.Minute))
+	require.NoError(t, New(client).Complete(storetest.Context(t), c, nil, time.Minute))
 	bytes, err := client.MemoryUsage(t.Context(), key(c.ID)).Result()
 	require.NoError(t, err)
 	require.Less(t, bytes, int64(200-48), "48 bytes more are for the time when it ends")
 }
 
-func TestACallEndsAtItsDeadline(t *testing.T) {
-	s := New(connect(t))
+// unanswered is a hook whose pipelines last until their context ends.
+type unanswered struct{ pipelines }
+
+func (*unanswered) ProcessPipelineHook(redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+	return func(ctx context.Context, _ []redis.Cmder) error {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+}
+
+func TestEachCallEndsAtItsOwnDeadline(t *testing.T) {
+	client := connect(t)
+	client.AddHook(&unanswered{})
+	synctest.Test(t, func(t *testing.T) {
+		s, start := New(client), time.Now()
+		var calls sync.WaitGroup
+		for _, timeout := range slices.Repeat([]time.Duration{100 * time.Millisecond, 10 * time.Second}, 20) {
+			calls.Go(func() {
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				defer cancel()
+				_, err := s.Claim(ctx, newClaim(), time.Minute)
+				assert.ErrorIs(t, err, context.DeadlineExceeded)
+				assert.Equal(t, timeout+10*time.Millisecond, time.Since(start))
+			})
+		}
+		calls.Wait()
+	})
+}
+
+func TestACallThatGetsNoResponseEndsAtItsDeadline(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	start := time.Now()
-	_, err := s.do(ctx, "wait", "BLPOP", "idem:nothing", 20)
+	_, err := New(connect(t)).do(ctx, "wait", "BLPOP", "idem:nothing", 0)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.Less(t, time.Since(start), beforeTimeouts)
 }
 
 // A caller that hangs up, such as an HTTP client, must not make others fail: a guard that can't
 // reach its store lets messages run twice.
 func TestACancelledCallDoesNotFailOthers(t *testing.T) {
 	s := New(connect(t))
-	for range 1000 {
-		ctx, cancel := context.WithCancel(t.Context())
+	for range testkit.ByTier(300, 300, 1000) {
+		ctx, cancel := context.WithCancel(storetest.Context(t))
 		var calls sync.WaitGroup
 		calls.Go(func() { _, _, _ = s.Lookup(ctx, newClaim().ID) })
 		calls.Go(cancel)
 		calls.Go(func() {
-			won, err := s.Claim(t.Context(), newClaim(), time.Minute)
+			won, err := s.Claim(storetest.Context(t), newClaim(), time.Minute)
 			assert.NoError(t, err)
 			assert.True(t, won)
 		})
@@ -108,7 +132,7 @@ func TestACancelledCallDoesNotFailOthers(t *testing.T) {
 
 // A claim that is written after its caller has gone would block the message for a lease.
 func TestACancelledCallWaitsForItsReply(t *testing.T) {
-	ctx, cancel := context.WithCancel(t.Context())
+	ctx, cancel := context.WithCancel(storetest.Context(t))
 	client := connectWith(t, func(o *redis.Options) {
 		dial := o.Dialer
 		o.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -140,6 +164,7 @@ func (p *pipelines) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.Pr
 }
 
 func TestCommandsOfOneMomentAreSentTogether(t *testing.T) {
+	testkit.Slow(t) // the scheduler decides what one moment is
 	client := connect(t)
 	sent := &pipelines{}
 	client.AddHook(sent)
@@ -149,10 +174,10 @@ func TestCommandsOfOneMomentAreSentTogether(t *testing.T) {
 		callers.Go(func() {
 			for range 10 {
 				c := newClaim()
-				won, err := s.Claim(t.Context(), c, time.Minute)
+				won, err := s.Claim(storetest.Context(t), c, time.Minute)
 				assert.NoError(t, err)
 				assert.True(t, won)
-				assert.NoError(t, s.Release(t.Context(), c))
+				assert.NoError(t, s.Release(storetest.Context(t), c))
 			}
 		})
 	}
@@ -171,12 +196,12 @@ func TestWhatIsNotSentIsAnError(t *testing.T) {
 	client.AddHook(&pipelines{err: refused})
 	s, c := New(client), newClaim()
 	for method, call := range map[string]func() error{
-		"Claim":    func() error { _, err := s.Claim(t.Context(), c, time.Minute); return err },
-		"Renew":    func() error { _, err := s.Renew(t.Context(), c, time.Minute); return err },
-		"Complete": func() error { return s.Complete(t.Context(), c, nil, time.Minute) },
-		"Release":  func() error { return s.Release(t.Context(), c) },
-		"Lookup":   func() error { _, _, err := s.Lookup(t.Context(), c.ID); return err },
-		"Forget":   func() error { _, err := s.Forget(t.Context(), c.ID); return err },
+		"Claim":    func() error { _, err := s.Claim(storetest.Context(t), c, time.Minute); return err },
+		"Renew":    func() error { _, err := s.Renew(storetest.Context(t), c, time.Minute); return err },
+		"Complete": func() error { return s.Complete(storetest.Context(t), c, nil, time.Minute) },
+		"Release":  func() error { return s.Release(storetest.Context(t), c) },
+		"Lookup":   func() error { _, _, err := s.Lookup(storetest.Context(t), c.ID); return err },
+		"Forget":   func() error { _, err := s.Forget(storetest.Context(t), c.ID); return err },
 	} {
 		require.ErrorIs(t, call(), refused, method)
 	}
@@ -184,6 +209,7 @@ func TestWhatIsNotSentIsAnError(t *testing.T) {
 
 // A claim that reached Redis after its caller has gone would keep the message for a lease.
 func TestAFailedClaimLeavesNothingBehind(t *testing.T) {
+	testkit.Slow(t)
 	for unreachable := time.Second; unreachable < 1400*time.Millisecond; unreachable += 100 * time.Millisecond {
 		t.Run(unreachable.String(), func(t *testing.T) {
 			t.Parallel()
@@ -198,7 +224,7 @@ func TestAFailedClaimLeavesNothingBehind(t *testing.T) {
 					return dial(ctx, network, addr)
 				}
 			})
-			guard, err := idemstore.NewGuard(New(client), rand.Text(), idemstore.FailClosed())
+			guard, err := idemstore.NewGuard(New(client), testkit.Name(), idemstore.FailClosed())
 			require.NoError(t, err)
 			_, err = idem.Do(t.Context(), guard, idem.ID("order"), func(context.Context) error { return nil })
 			require.NoError(t, err)
@@ -211,7 +237,7 @@ func TestGuardOnRedis(t *testing.T) { testGuard(t, connect(t)) }
 
 func testGuard(t *testing.T, client redis.UniversalClient) {
 	idemtest.TestGuard(t, func(t testing.TB) idem.IdempotencyGuard {
-		guard, err := idemstore.NewGuard(New(client), "idemtest")
+		guard, err := idemstore.NewGuard(storetest.Patient(New(client)), "idemtest", idemstore.WithLease(testkit.Patience))
 		require.NoError(t, err)
 		return guard
 	})
@@ -228,11 +254,11 @@ func TestTheTimeLeftIsAlwaysPositive(t *testing.T) {
 	requireCenturies := func(err error) {
 		t.Helper()
 		require.NoError(t, err)
-		rec, _, err := s.Lookup(t.Context(), c.ID)
+		rec, _, err := s.Lookup(storetest.Context(t), c.ID)
 		require.NoError(t, err)
 		require.Greater(t, rec.Left, longest-time.Hour)
 	}
-	requireCenturies(s.Complete(t.Context(), c, nil, longest))
+	requireCenturies(s.Complete(storetest.Context(t), c, nil, longest))
 	requireCenturies(client.Persist(t.Context(), key(c.ID)).Err())
 }
 
@@ -245,6 +271,6 @@ func (*panickingHook) ProcessPipelineHook(redis.ProcessPipelineHook) redis.Proce
 func TestThePanicOfAHookIsAnError(t *testing.T) {
 	client := connect(t)
 	client.AddHook(&panickingHook{})
-	_, err := New(client).Claim(t.Context(), newClaim(), time.Minute)
+	_, err := New(client).Claim(storetest.Context(t), newClaim(), time.Minute)
 	require.ErrorContains(t, err, "no tracer")
 }

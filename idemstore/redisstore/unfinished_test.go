@@ -1,31 +1,26 @@
 package redisstore
 
 import (
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/idemtest"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 )
 
 func TestInspector(t *testing.T) {
+	t.Parallel()
 	for name, open := range map[string]func(*testing.T) redis.UniversalClient{
 		"one server": func(t *testing.T) redis.UniversalClient { return connect(t) },
 		"cluster": func(t *testing.T) redis.UniversalClient {
-			nodes, client := startCluster(t)
-			for _, node := range nodes {
-				direct := clientOf(t, node)
-				ready := func() bool { return strings.Contains(direct.ClusterInfo(t.Context()).Val(), "cluster_state:ok") }
-				require.Eventually(t, ready, time.Minute, 10*time.Millisecond)
-			}
+			_, client := startCluster(t)
 			return client
 		},
 		"ring": func(t *testing.T) redis.UniversalClient {
-			ring := redis.NewRing(&redis.RingOptions{Addrs: map[string]string{"a": startServer(t).addr(), "b": startServer(t).addr()}})
-			t.Cleanup(func() { _ = ring.Close() })
+			_, ring := startRing(t)
 			return ring
 		},
 	} {
@@ -37,14 +32,8 @@ func TestInspector(t *testing.T) {
 	}
 }
 
-func clientOf(t *testing.T, s *server) *redis.Client {
-	client := redis.NewClient(&redis.Options{Addr: s.addr()})
-	t.Cleanup(func() { _ = client.Close() })
-	return client
-}
-
 func TestListingFindsFewClaimsAmongOtherKeys(t *testing.T) {
-	ctx, client := t.Context(), clientOf(t, startServer(t))
+	ctx, client := storetest.Context(t), startServer(t).connect(t, "")
 	fill := client.Pipeline()
 	var want, got []idemstore.Claim
 	for i := range 20 * scanCount {
@@ -68,7 +57,7 @@ func TestListingFindsFewClaimsAmongOtherKeys(t *testing.T) {
 }
 
 func TestListingFailsIfItsServerHasGone(t *testing.T) {
-	_, err := New(connect(t)).ListUnfinished(t.Context(), position{Servers: []string{"gone"}}.cursor(), 1)
+	_, err := New(connect(t)).ListUnfinished(storetest.Context(t), position{Servers: []string{"gone"}}.cursor(), 1)
 	require.ErrorContains(t, err, `"gone" is no longer in use`)
 }
 

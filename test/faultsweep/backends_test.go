@@ -1,7 +1,6 @@
 package faultsweep
 
 import (
-	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/pbkdf2"
@@ -11,9 +10,8 @@ import (
 	"encoding/base64"
 	"fmt"
 	"net/url"
-	"os"
-	"strings"
 	"testing"
+	"time"
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
@@ -28,7 +26,7 @@ import (
 	"github.com/idem-go/idem/idemstore/pgstore"
 	"github.com/idem-go/idem/idemstore/redisstore"
 	"github.com/idem-go/idem/idemstore/sqlstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 var backends = map[string]func(*testing.T) *backend{
@@ -42,7 +40,7 @@ var backends = map[string]func(*testing.T) *backend{
 // backend is a store with its driver and server.
 type backend struct {
 	addr    string
-	connect func(t *testing.T, addr string) *client
+	connect func(t *testing.T, addr string, timeout time.Duration) *client
 
 	// These reach the server without faults. They are nil for Redis.
 	admin  *sql.DB
@@ -60,17 +58,14 @@ type client struct {
 	outbox  func(name string) idemoutbox.Store
 }
 
-func newSchemaName() string { return "idem_sweep_" + strings.ToLower(rand.Text()) }
-
 // openPostgres uses pgstore if driver is empty.
 func openPostgres(t *testing.T, driver string) *backend {
-	server, err := url.Parse(cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable"))
+	server, err := url.Parse(testkit.Postgres.URL())
 	require.NoError(t, err)
 	owner := openDB(t, "pgx", server.String())
-	if err := owner.PingContext(t.Context()); err != nil {
-		servers.Missing(t, "PostgreSQL", "IDEM_POSTGRES_DSN", server.Host, err)
-	}
-	schema, password := newSchemaName(), rand.Text() // the role has the schema's name
+	owner.SetMaxIdleConns(0)
+	testkit.Postgres.Require(t, owner.PingContext(t.Context()))
+	schema, password := testkit.Name(), rand.Text() // the role has the schema's name
 	mustExec(t, owner, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD '%[2]s'; CREATE SCHEMA AUTHORIZATION %[1]s", schema, cheapVerifier(t, password, driver)))
 	t.Cleanup(func() { mustExec(t, owner, fmt.Sprintf("DROP SCHEMA %[1]s CASCADE; DROP ROLE %[1]s", schema)) })
 	mustExec(t, owner, fmt.Sprintf("ALTER ROLE %[1]s SET search_path = %[1]s", schema)) // or Migrate may find tables in public
@@ -81,11 +76,11 @@ func openPostgres(t *testing.T, driver string) *backend {
 	}
 	b := &backend{addr: server.Host, admin: openDB(t, "pgx", dsn(server.Host))}
 	b.migrate(t, sqlstore.PostgreSQL)
-	b.connect = func(t *testing.T, addr string) *client {
+	b.connect = func(t *testing.T, addr string, timeout time.Duration) *client {
 		if driver == "" {
-			return newPgxClient(t, dsn(addr), schema)
+			return newPgxClient(t, dsn(addr), schema, timeout)
 		}
-		return newSQLClient(openDB(t, driver, dsn(addr)), sqlstore.PostgreSQL)
+		return newSQLClient(openDB(t, driver, dsn(addr)), sqlstore.PostgreSQL, timeout)
 	}
 	return b
 }
@@ -110,56 +105,49 @@ func cheapVerifier(t *testing.T, password, driver string) string {
 
 func openMySQL(t *testing.T) *backend {
 	require.NoError(t, mysql.SetLogger(&mysql.NopLogger{}))
-	config, err := mysql.ParseDSN(cmp.Or(os.Getenv("IDEM_MYSQL_DSN"), "root@tcp(127.0.0.1:3306)/test"))
+	_, dsn := testkit.MySQLDatabase(t)
+	config, err := mysql.ParseDSN(dsn)
 	require.NoError(t, err)
-	server := openDB(t, "mysql", config.FormatDSN())
-	if err := server.PingContext(t.Context()); err != nil {
-		servers.Missing(t, "MariaDB", "IDEM_MYSQL_DSN", config.Addr, err)
-	}
-	config.DBName = newSchemaName()
-	mustExec(t, server, "CREATE DATABASE "+config.DBName)
-	t.Cleanup(func() { mustExec(t, server, "DROP DATABASE "+config.DBName) })
-	b := &backend{addr: config.Addr, admin: openDB(t, "mysql", config.FormatDSN())}
+	b := &backend{addr: config.Addr, admin: openDB(t, "mysql", dsn)}
 	b.migrate(t, sqlstore.MySQL)
-	b.connect = func(t *testing.T, addr string) *client {
+	b.connect = func(t *testing.T, addr string, timeout time.Duration) *client {
 		proxied := config.Clone()
 		proxied.Addr = addr
-		return newSQLClient(openDB(t, "mysql", proxied.FormatDSN()), sqlstore.MySQL)
+		return newSQLClient(openDB(t, "mysql", proxied.FormatDSN()), sqlstore.MySQL, timeout)
 	}
 	return b
 }
 
 func openRedis(t *testing.T) *backend {
-	options, err := redis.ParseURL(cmp.Or(os.Getenv("IDEM_REDIS_URL"), "redis://127.0.0.1:6379/0"))
+	options, err := redis.ParseURL(testkit.Redis.URL())
 	require.NoError(t, err)
+	options.DialTimeout, options.ReadTimeout = testkit.Patience, testkit.Patience // each call has a deadline
 	b := &backend{addr: options.Addr}
-	b.connect = func(_ *testing.T, addr string) *client {
+	b.connect = func(_ *testing.T, addr string, _ time.Duration) *client {
 		proxied := *options
 		proxied.Addr, proxied.ContextTimeoutEnabled = addr, true
 		rdb := redis.NewClient(&proxied)
 		return &client{store: redisstore.New(rdb), close: func() { _ = rdb.Close() }}
 	}
-	c := b.connect(t, b.addr)
-	defer c.close()
-	if _, _, err := c.store.Lookup(t.Context(), idemstore.ID{}); err != nil {
-		servers.Missing(t, "Redis", "IDEM_REDIS_URL", b.addr, err)
-	}
+	rdb := redis.NewClient(options)
+	defer rdb.Close()
+	testkit.Redis.Require(t, rdb.Ping(t.Context()).Err())
 	return b
 }
 
 func (b *backend) migrate(t *testing.T, dialect sqlstore.Dialect) {
-	b.admin.SetMaxOpenConns(4)
-	b.admin.SetMaxIdleConns(4)
+	b.admin.SetMaxOpenConns(3)
+	b.admin.SetMaxIdleConns(3)
 	b.direct = sqlstore.New(b.admin, dialect, sqlstore.WithLogger(quiet))
 	require.NoError(t, b.direct.Migrate(t.Context()))
 	require.NoError(t, b.direct.Outbox("any").Migrate(t.Context()))
 	mustExec(t, b.admin, "CREATE TABLE payments (id varchar(32))")
 }
 
-func newPgxClient(t *testing.T, dsn, schema string) *client {
+func newPgxClient(t *testing.T, dsn, schema string, timeout time.Duration) *client {
 	pool, err := pgxpool.New(t.Context(), dsn)
 	require.NoError(t, err)
-	store := pgstore.New(pool, pgstore.WithSchema(schema), pgstore.WithCallTimeout(callTimeout), pgstore.WithLogger(quiet))
+	store := pgstore.New(pool, pgstore.WithSchema(schema), pgstore.WithCallTimeout(timeout), pgstore.WithLogger(quiet))
 	return &client{
 		store: store,
 		close: pool.Close,
@@ -176,8 +164,8 @@ func newPgxClient(t *testing.T, dsn, schema string) *client {
 	}
 }
 
-func newSQLClient(db *sql.DB, dialect sqlstore.Dialect) *client {
-	store := sqlstore.New(db, dialect, sqlstore.WithCallTimeout(callTimeout), sqlstore.WithLogger(quiet))
+func newSQLClient(db *sql.DB, dialect sqlstore.Dialect, timeout time.Duration) *client {
+	store := sqlstore.New(db, dialect, sqlstore.WithCallTimeout(timeout), sqlstore.WithLogger(quiet))
 	return &client{
 		store: store,
 		close: func() { _ = db.Close() },

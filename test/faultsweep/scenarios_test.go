@@ -28,13 +28,12 @@ type scenario struct {
 
 var (
 	allFaults     = testproxy.Faults()
-	silences      = []testproxy.Fault{testproxy.SilenceRequest, testproxy.SilenceResponse}
 	lostResponses = []testproxy.Fault{testproxy.CutResponse, testproxy.SilenceResponse}
 )
 
 var scenarios = []scenario{
 	{"inbox", true, allFaults, inbox{}.scenario()},
-	{"inbox with a timeout", true, silences, inbox{timeout: callTimeout * 3 / 4}.scenario()},
+	{"inbox with a timeout", true, append(lostResponses, testproxy.SilenceRequest), inbox{hasTimeout: true}.scenario()},
 	{"inbox with its own error", true, lostResponses, inbox{hidesError: true}.scenario()},
 	{"batch", true, allFaults, (*trial).batch},
 	{"once", true, allFaults, (*trial).onceInTx},
@@ -46,8 +45,8 @@ var scenarios = []scenario{
 
 // inbox is a consumer that pays and enqueues an event.
 type inbox struct {
-	timeout    time.Duration // of the Receiver
-	hidesError bool          // the handler replaces the driver's error
+	hasTimeout bool // the Receiver's is shorter than that of a call
+	hidesError bool // the handler replaces the driver's error
 }
 
 func (in inbox) scenario() func(*trial, context.Context) error {
@@ -68,7 +67,11 @@ func (c *trial) inbox(ctx context.Context, in inbox) error {
 		}
 		return err
 	})
-	err := c.twice(ctx, func() error { return c.deliver(ctx, &idem.Receiver[*delivery]{Handle: handle, Timeout: in.timeout}) })
+	var timeout time.Duration
+	if in.hasTimeout {
+		timeout = c.timeout * 3 / 4
+	}
+	err := c.twice(ctx, func() error { return c.deliver(ctx, &idem.Receiver[*delivery]{Handle: handle, Timeout: timeout}) })
 	if err != nil {
 		return err
 	}

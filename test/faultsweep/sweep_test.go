@@ -1,7 +1,8 @@
 // Package faultsweep counts the round trips of a scenario, and repeats it with each kind of
-// network fault at each of them in turn, on every store. One case runs alone like this:
+// network fault at each of them in turn, on every store. Only the slow tier has all cases.
+// One case runs alone like this:
 //
-//	go test ./test/faultsweep -run 'TestFaultSweep/mysql/inbox$/silent_response_at_7$'
+//	go test -tags slow ./test/faultsweep -run 'TestFaultSweep/mysql/inbox$/silent_response_at_7$'
 package faultsweep
 
 import (
@@ -16,14 +17,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
 const (
-	// callTimeout replaces the stores' 30 seconds, which each silent case would wait for.
-	callTimeout = 2 * time.Second
-	// recoveryTime is how long a case may take, on a busy machine too.
-	recoveryTime = time.Minute
+	// silenceTimeout replaces the stores' 30 seconds, which each silent case would wait for. No other
+	// case depends on a timeout.
+	silenceTimeout = 2 * time.Second
 	// retryPause is the backoff of the scenarios' clients.
 	retryPause = 50 * time.Millisecond
 )
@@ -32,7 +33,7 @@ const (
 // busy until their fault, after which they mostly wait. So a slow machine starts fewer of them,
 // instead of causing timeouts of its own.
 var (
-	open = make(chan struct{}, 40)
+	open chan struct{}
 	busy = make(chan struct{}, 2)
 )
 
@@ -41,6 +42,7 @@ var quiet = slog.New(slog.DiscardHandler)
 // TestFaultSweep starts subtests from goroutines, since t.Parallel allows one for each core, and these
 // mostly wait.
 func TestFaultSweep(t *testing.T) {
+	open = make(chan struct{}, testkit.ByTier(5, 5, 16))
 	var stores sync.WaitGroup
 	for name, newBackend := range backends {
 		stores.Go(func() { t.Run(name, func(t *testing.T) { newBackend(t).sweepAll(t) }) })
@@ -54,25 +56,31 @@ func (b *backend) sweepAll(t *testing.T) {
 	for _, s := range scenarios {
 		if b.admin != nil || !s.needsSQL {
 			healthy := testproxy.New(t, b.addr)
-			require.NoError(t, b.try(t, s, healthy), "%s without a fault", s.name)
+			require.NoError(t, b.try(t, s, healthy, testkit.Patience), "%s without a fault", s.name)
 			trips[s.name] = healthy.RoundTrips()
 		}
 	}
 	var sweeps sync.WaitGroup
-	for _, s := range scenarios {
+	for i, s := range scenarios {
 		if n, applies := trips[s.name]; applies {
-			sweeps.Go(func() { t.Run(s.name, func(t *testing.T) { b.sweep(t, s, n) }) })
+			sweeps.Go(func() { t.Run(s.name, func(t *testing.T) { b.sweep(t, s, n, i) }) })
 		}
 	}
 	sweeps.Wait()
 }
 
-func (b *backend) sweep(t *testing.T, s scenario, trips int) {
+// sweep tries each fault at each round trip. The quick tiers leave out the silences, and cut at every few
+// round trips only, shifted by offset so that the scenarios of a backend try different ones.
+func (b *backend) sweep(t *testing.T, s scenario, trips, offset int) {
 	require.Positive(t, trips)
+	stride := min(testkit.ByTier(6, 6, 1), trips)
 	var cases sync.WaitGroup
 	var ran, missed atomic.Int64
 	for n := 1; n <= trips; n++ {
-		for _, fault := range s.faults {
+		for i, fault := range s.faults {
+			if fault.Silent() && !testkit.SlowTier || (n+offset+i*stride/2)%stride != 0 {
+				continue
+			}
 			open <- struct{}{}
 			cases.Go(func() {
 				defer func() { <-open }()
@@ -106,7 +114,11 @@ func (b *backend) tryWithFault(t *testing.T, s scenario, n int, fault testproxy.
 		case <-t.Context().Done():
 		}
 	}()
-	require.NoError(t, b.try(t, s, proxy))
+	timeout := testkit.Patience
+	if fault.Silent() {
+		timeout = silenceTimeout
+	}
+	require.NoError(t, b.try(t, s, proxy, timeout))
 	select {
 	case <-failed:
 		return true
@@ -116,8 +128,8 @@ func (b *backend) tryWithFault(t *testing.T, s scenario, n int, fault testproxy.
 }
 
 // try runs a scenario on a new pool, so that connecting is part of it.
-func (b *backend) try(t *testing.T, s scenario, proxy *testproxy.Proxy) error {
-	c := &trial{client: b.connect(t, proxy.Addr()), backend: b, proxy: proxy, key: rand.Text()}
+func (b *backend) try(t *testing.T, s scenario, proxy *testproxy.Proxy, timeout time.Duration) error {
+	c := &trial{client: b.connect(t, proxy.Addr(), timeout), backend: b, proxy: proxy, timeout: timeout, key: rand.Text()}
 	defer c.close()
 	defer proxy.Refuse() // ends abandoned calls, which close would wait for
 	ctx, cancel := context.WithCancel(t.Context())
@@ -127,7 +139,7 @@ func (b *backend) try(t *testing.T, s scenario, proxy *testproxy.Proxy) error {
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(recoveryTime):
-		return fmt.Errorf("still not done after %v; the last log line: %v", recoveryTime, c.lastLog.Load())
+	case <-time.After(testkit.Patience):
+		return fmt.Errorf("still not done after %v; the log has:\n%s", testkit.Patience, &c.log)
 	}
 }

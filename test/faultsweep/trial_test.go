@@ -11,6 +11,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -19,27 +20,18 @@ type trial struct {
 	*client
 	backend *backend
 	proxy   *testproxy.Proxy
-	key     string       // names its message, its payment and its outbox
-	charges atomic.Int64 // effects outside the database
-	lastLog lastLine
+	timeout time.Duration // of a call
+	key     string        // names its message, its payment and its outbox
+	charges atomic.Int64  // effects outside the database
+	log     testkit.Log
 }
 
-// lastLine keeps what was last written to it.
-type lastLine struct{ atomic.Value }
-
-func (l *lastLine) Write(line []byte) (int, error) {
-	l.Store(string(line))
-	return len(line), nil
-}
-
-func (c *trial) logger() *slog.Logger {
-	return slog.New(slog.NewTextHandler(&c.lastLog, &slog.HandlerOptions{Level: slog.LevelDebug}))
-}
+func (c *trial) logger() *slog.Logger { return c.log.LoggerAt(slog.LevelDebug) }
 
 // pay is the effect in a transaction. idem can't bound a handler's own statement, so if that
 // hangs the connection is cut, as TCP keepalive would do.
 func (c *trial) pay(ctx context.Context) error {
-	defer time.AfterFunc(callTimeout, c.proxy.Cut).Stop()
+	defer time.AfterFunc(c.timeout, c.proxy.Cut).Stop()
 	return c.exec(ctx, "INSERT INTO payments VALUES ('"+c.key+"')")
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // Delivery is an idem.Delivery without a broker.
@@ -47,7 +48,7 @@ type Handler = func(context.Context, *Delivery) error
 // Receive gives a message to a Receiver that allows one attempt, and returns the result and the
 // reason of its last event. After three retries it calls mend, unless that is nil.
 func Receive(handle Handler, id string, mend func()) (last string) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Patience)
 	defer cancel()
 	retries := 0
 	r := &idem.Receiver[*Delivery]{

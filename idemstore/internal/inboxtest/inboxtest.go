@@ -10,6 +10,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -30,7 +31,7 @@ type Database struct {
 	Store       idemstore.Store
 	Runner      idemstore.Runner
 	Insert      func(ctx context.Context) error // a row, in the transaction of ctx
-	Hang        func(ctx context.Context) error // in a statement, until ctx ends
+	Hang        func(ctx context.Context) error // in a statement, for a fraction of a second
 	Fail        func(ctx context.Context) error // in a statement that the server refuses
 	Rows        func() int                      // committed ones
 	AfterCommit func(context.Context, func(context.Context))
@@ -140,7 +141,12 @@ func (db Database) testRunningElsewhere(t *testing.T) {
 // A timeout is the message's failure, although the driver may close its connection over it.
 func (db Database) testTimeout(t *testing.T) {
 	for name, end := range map[string]Handler{
-		"in a statement": func(ctx context.Context, _ *Delivery) error { return db.Hang(ctx) },
+		"in a statement": func(ctx context.Context, _ *Delivery) (err error) {
+			for err == nil {
+				err = db.Hang(ctx)
+			}
+			return err
+		},
 		"error ignored": func(ctx context.Context, _ *Delivery) error {
 			<-ctx.Done()
 			_ = db.Insert(ctx)
@@ -148,15 +154,16 @@ func (db Database) testTimeout(t *testing.T) {
 		},
 	} {
 		before, runs := db.Rows(), 0
+		var expire func()
 		handle := db.inbox(func(ctx context.Context, d *Delivery) error {
 			if runs++; runs > 1 {
 				return nil
 			}
+			time.AfterFunc(20*time.Millisecond, expire)
 			return end(ctx, d)
 		})
 		event := Receive(func(ctx context.Context, d *Delivery) error {
-			ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
-			defer cancel()
+			ctx, expire = storetest.WithExpiry(ctx)
 			return handle(ctx, d)
 		}, name, nil)
 		equal(t, name+": event", event, "rejected")

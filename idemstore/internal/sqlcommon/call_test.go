@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,12 +13,13 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestCallIsAbandonedAndMayPanicLater(t *testing.T) {
-	var logs strings.Builder
+	var logs testkit.Log
 	defer slog.SetDefault(slog.Default())
-	slog.SetDefault(slog.New(slog.NewTextHandler(&logs, nil)))
+	slog.SetDefault(logs.Logger())
 	synctest.Test(t, func(t *testing.T) {
 		start, wake := time.Now(), make(chan struct{})
 		_, err := Call(t.Context(), DefaultTimeout, func(context.Context) (int, error) { <-wake; panic("late") })

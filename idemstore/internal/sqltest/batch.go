@@ -41,6 +41,7 @@ func (s *Subject) expireAll(t *testing.T) {
 	s.script(t, "UPDATE idem_claims SET expires_at = "+past)
 }
 
+// checkBatch: an id that is twice in a batch is new the first time.
 func (s *Subject) checkBatch(t *testing.T) {
 	single := func(id string) (first bool) {
 		wantError(t, s.run(t.Context(), "", func(ctx context.Context) (err error) {

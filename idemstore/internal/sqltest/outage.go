@@ -3,7 +3,6 @@ package sqltest
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"sync"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -30,12 +30,13 @@ func (s *Subject) receive(id string, fail func(context.Context) error) string {
 
 // outlastIdleTimeout returns when PostgreSQL has ended the transaction of ctx.
 func (s *Subject) outlastIdleTimeout(ctx context.Context, t *testing.T) {
-	name := rand.Text()
+	name := testkit.Name()
 	wantError(t, s.Exec(ctx, "SET LOCAL application_name = '"+name+"'"), nil)
 	wantError(t, s.Exec(ctx, "SET LOCAL idle_in_transaction_session_timeout = 20"), nil)
-	eventually(t, "the session ends", func() bool { return s.Count("pg_stat_activity WHERE application_name = '"+name+"'") == 0 })
+	testkit.Eventually(t, "the session ends", func() bool { return s.Count("pg_stat_activity WHERE application_name = '"+name+"'") == 0 })
 }
 
+// checkMessageThatCostsItsConnection: the connection says whether it is lost, not the work's error.
 func (s *Subject) checkMessageThatCostsItsConnection(t *testing.T) {
 	if s.Proxy == nil {
 		t.Skip("there is no connection to lose")
@@ -54,6 +55,7 @@ func (s *Subject) checkMessageThatCostsItsConnection(t *testing.T) {
 	}
 }
 
+// checkTriggerRefusesCommit: a refused commit is not an unknown one.
 func (s *Subject) checkTriggerRefusesCommit(t *testing.T) {
 	if s.Dialect != "PostgreSQL" {
 		t.Skip("there are no deferred triggers")
@@ -193,12 +195,7 @@ func (s *Subject) checkSilentClaim(t *testing.T) {
 	go func() { done <- s.run(ctx, "k", s.pay) }()
 	<-silent
 	cancel()
-	select {
-	case err := <-done:
-		wantError(t, err, context.Canceled)
-	case <-time.After(20 * time.Second):
-		t.Fatal("Run outlasts its context")
-	}
-	eventually(t, "the retry succeeds", func() bool { return s.run(t.Context(), "k", s.pay) == nil })
+	wantError(t, testkit.Receive(t, "Run ends with its context", done), context.Canceled)
+	testkit.Eventually(t, "the retry succeeds", func() bool { return s.run(t.Context(), "k", s.pay) == nil })
 	want(t, "payments", s.Count("payments"), 1)
 }

@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/internal/ctxvalue"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func (s *Subject) checkRunnerMethods(t *testing.T) {
@@ -18,6 +20,7 @@ func (s *Subject) checkRunnerMethods(t *testing.T) {
 	want(t, "the Runner is a Store", isStore, true)
 }
 
+// checkAfterCommit: hooks wait for the commit, and after it DB is the pool.
 func (s *Subject) checkAfterCommit(t *testing.T) {
 	for i, key := range []string{"k", ""} {
 		for _, end := range []error{errWork, nil} {
@@ -61,7 +64,7 @@ func (s *Subject) checkStringKeys(t *testing.T) {
 
 // checkCommitIsReported: under ClaimFirst, work that has committed and then fails doesn't run again.
 func (s *Subject) checkCommitIsReported(t *testing.T) {
-	outer := &idemstore.ClaimFirst{Store: s.Store}
+	outer := &idemstore.ClaimFirst{Store: storetest.Patient(s.Store)}
 	commitAndFail := func(ctx context.Context) error { return errors.Join(s.pay(ctx), s.Exec(ctx, "COMMIT"), errWork) }
 	for key, work := range map[string]func(context.Context) error{"": s.pay, "k": commitAndFail} {
 		for _, end := range []error{idemstore.ErrKept, nil} {
@@ -97,18 +100,18 @@ func (s *Subject) checkOutage(t *testing.T) {
 	err = s.run(t.Context(), "slow", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
 		defer cancel()
-		sleep := map[string]string{"PostgreSQL": "SELECT pg_sleep(1)", "MySQL": "SELECT SLEEP(1)"}[s.Dialect]
+		sleep := map[string]string{"PostgreSQL": "SELECT pg_sleep(0.2)", "MySQL": "SELECT SLEEP(0.2)"}[s.Dialect]
 		return cmp.Or(s.Exec(ctx, sleep), ctx.Err()) // the statement succeeds if its cancellation overtakes it
 	})
 	want(t, "the work's own deadline is an outage", errors.Is(err, idemstore.ErrUnavailable), false)
 	for key, outage := range map[string]func(){"": s.Proxy.Cut, "cut": s.Proxy.Cut, "down": s.Proxy.Refuse} {
 		wantError(t, s.run(t.Context(), key, func(ctx context.Context) error {
 			outage()
-			eventually(t, "a statement fails", func() bool { err = s.pay(ctx); return err != nil })
+			testkit.Eventually(t, "a statement fails", func() bool { err = s.pay(ctx); return err != nil })
 			return err
 		}), idemstore.ErrUnavailable)
 		s.Proxy.Restore()
-		eventually(t, "the retry succeeds", func() bool { return s.run(t.Context(), key, s.pay) == nil })
+		testkit.Eventually(t, "the retry succeeds", func() bool { return s.run(t.Context(), key, s.pay) == nil })
 	}
 	want(t, "payments", s.Count("payments"), 3)
 }
@@ -116,9 +119,9 @@ func (s *Subject) checkOutage(t *testing.T) {
 func (s *Subject) checkUnusedTransaction(t *testing.T) {
 	const warning = "without using its transaction"
 	wantError(t, s.run(t.Context(), "", s.pay), nil)
-	want(t, "warnings", s.Log.Count(warning), 0)
+	want(t, "warnings", len(s.Log.Lines(warning)), 0)
 	for range 2 {
 		wantError(t, s.run(t.Context(), "", func(context.Context) error { return nil }), nil)
-		want(t, "warnings", s.Log.Count(warning), 1)
+		want(t, "warnings", len(s.Log.Lines(warning)), 1)
 	}
 }

@@ -5,14 +5,14 @@ package sqltest
 import (
 	"context"
 	"errors"
-	"log/slog"
-	"strings"
-	"sync"
+	"flag"
+	"strconv"
 	"testing"
 	"time"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -25,7 +25,7 @@ type Subject struct {
 	Dialect string // PostgreSQL, MySQL or SQLite
 	Store   idemstore.Store
 	Runner  idemstore.Runner
-	Log     *Log             // of the store
+	Log     *testkit.Log     // of the store
 	Proxy   *testproxy.Proxy // in front of the store's pool; nil for SQLite
 
 	Migrate     func(context.Context) error
@@ -66,30 +66,19 @@ func Run(t *testing.T, open func(*testing.T) *Subject) {
 		"RollbackIsNotReported":           (*Subject).checkRollbackIsNotReported,
 		"SilentClaim":                     (*Subject).checkSilentClaim,
 	} {
-		t.Run(name, func(t *testing.T) { check(open(t), t) })
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			check(open(t), t)
+		})
 	}
 }
 
-// Log collects what a logger writes.
-type Log struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-// Logger returns a logger that writes to l.
-func (l *Log) Logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
-
-func (l *Log) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(p)
-}
-
-// Count returns how often part was logged.
-func (l *Log) Count(part string) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return strings.Count(l.text.String(), part)
+// LimitParallel lowers -test.parallel to n. Called by TestMain, it bounds a package's connections to
+// the servers, which other packages use at the same time.
+func LimitParallel(n int) {
+	flag.Parse()
+	parallel := flag.Lookup("test.parallel").Value.(flag.Getter)
+	_ = parallel.Set(strconv.Itoa(min(n, parallel.Get().(int))))
 }
 
 var errWork = errors.New("the work's own error")
@@ -123,14 +112,5 @@ func want[T comparable](t testing.TB, what string, got, want T) {
 	t.Helper()
 	if got != want {
 		t.Fatalf("%s: got %v, want %v", what, got, want)
-	}
-}
-
-func eventually(t testing.TB, what string, holds func() bool) {
-	t.Helper()
-	for end := time.Now().Add(30 * time.Second); !holds(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("never happened:", what)
-		}
 	}
 }

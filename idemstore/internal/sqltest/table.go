@@ -4,9 +4,9 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // checkSweep: deletion skips an expired claim that a transaction has taken over, and starts by
@@ -19,21 +19,20 @@ func (s *Subject) checkSweep(t *testing.T) {
 		wantError(t, s.run(t.Context(), "", func(ctx context.Context) error {
 			_, err := s.First(ctx, idem.ID("2"))
 			wantError(t, err, nil)
-			outside, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-			defer cancel()
-			_, err = s.Sweep(outside)
+			_, err = s.Sweep(t.Context())
 			wantError(t, err, nil)
-			eventually(t, "the others are deleted", func() bool { return s.Count("idem_claims") <= 1 })
+			testkit.Eventually(t, "the others are deleted", func() bool { return s.Count("idem_claims") <= 1 })
 			return errWork
 		}), errWork)
 	}
-	eventually(t, "new claims start a deletion", func() bool {
+	testkit.Eventually(t, "new claims start a deletion", func() bool {
 		_, err := s.batch(t.Context(), numbered(100, 100), nil)
 		wantError(t, err, nil)
 		return s.Count("idem_claims") == 100
 	})
 }
 
+// checkWrongTable: Migrate refuses a table that can't hold claims, and warns of lesser differences.
 func (s *Subject) checkWrongTable(t *testing.T) {
 	wantFault := func(fault string) {
 		t.Helper()
@@ -43,7 +42,7 @@ func (s *Subject) checkWrongTable(t *testing.T) {
 	}
 	s.script(t, "ALTER TABLE idem_claims ADD COLUMN a int", "ALTER TABLE idem_claims ADD COLUMN b int NOT NULL DEFAULT 0")
 	wantError(t, s.Migrate(t.Context()), nil)
-	want(t, "warnings", s.Log.Count("differs"), 0)
+	want(t, "warnings", len(s.Log.Lines("differs")), 0)
 
 	dropIndex := "DROP INDEX idem_claims_expires_at"
 	if s.Dialect == "MySQL" {
@@ -51,7 +50,7 @@ func (s *Subject) checkWrongTable(t *testing.T) {
 	}
 	s.script(t, dropIndex)
 	wantError(t, s.Migrate(t.Context()), nil)
-	want(t, "warnings", s.Log.Count("the index on expires_at is missing"), 1)
+	want(t, "warnings", len(s.Log.Lines("the index on expires_at is missing")), 1)
 
 	s.script(t, "ALTER TABLE idem_claims DROP COLUMN fingerprint")
 	wantFault("the column fingerprint is missing")
@@ -61,7 +60,7 @@ func (s *Subject) checkWrongTable(t *testing.T) {
 
 	s.script(t, "DROP TABLE idem_claims", "CREATE TABLE idem_claims (id int, result int NOT NULL, tenant int NOT NULL, extra int NOT NULL, PRIMARY KEY (id, tenant))")
 	wantFault("id is not the primary key")
-	want(t, "warnings", s.Log.Count("the column result has the type"), 1)
+	want(t, "warnings", len(s.Log.Lines("the column result has the type")), 1)
 	wantFault("result doesn't allow NULL")
 	wantFault("extra is NOT NULL and has no default")
 }

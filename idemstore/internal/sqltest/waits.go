@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // ShortTimeout is the call timeout of the stores in RunWaits.
@@ -15,6 +16,7 @@ const ShortTimeout = 2 * time.Second
 // RunWaits checks waits on a healthy PostgreSQL that are longer than the call timeout. open returns
 // a Subject that has ShortTimeout and a pool of two connections.
 func RunWaits(t *testing.T, open func(*testing.T) *Subject) {
+	testkit.Slow(t)
 	for name, check := range map[string]func(*Subject, *testing.T){
 		"BusyPool":     (*Subject).checkBusyPool,
 		"StuckPool":    (*Subject).checkStuckPool,

@@ -1,6 +1,6 @@
-// Package integration tests sqlstore on real databases. It is a module of its own, so that
+// These are the tests of sqlstore on real databases. They are a module of their own, so that
 // sqlstore's users get neither these drivers nor their version of Go.
-package integration
+package sqlstore_test
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemstore/sqlstore/internal/testhook"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const long = time.Hour
@@ -28,7 +29,7 @@ const (
 	textUnused = "the function given to InTx didn't call the work"
 )
 
-type txKey struct{}
+type plainKey struct{}
 
 // plain begins transactions of database/sql, as its users would.
 func plain(db *sql.DB) Begin {
@@ -38,7 +39,7 @@ func plain(db *sql.DB) Begin {
 			return err
 		}
 		defer tx.Rollback()
-		if err := work(context.WithValue(ctx, txKey{}, tx), tx); err != nil {
+		if err := work(context.WithValue(ctx, plainKey{}, tx), tx); err != nil {
 			return err
 		}
 		return tx.Commit()
@@ -92,7 +93,7 @@ func (a *app) payments() int { a.t.Helper(); return a.count("payments") }
 
 // sql runs a text in the transaction of the work.
 func (a *app) sql(ctx context.Context, text string) error {
-	_, err := ctx.Value(txKey{}).(*sql.Tx).ExecContext(ctx, text)
+	_, err := ctx.Value(plainKey{}).(*sql.Tx).ExecContext(ctx, text)
 	return err
 }
 
@@ -103,7 +104,7 @@ func (a *app) pay(ctx context.Context) ([]byte, error) {
 
 // run runs work for the claim of that name.
 func (a *app) run(name string, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
-	ctx, cancel := context.WithTimeout(a.t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(a.t.Context(), testkit.Patience)
 	defer cancel()
 	return a.Run(ctx, claimOf(name), long, work)
 }

@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"
@@ -18,6 +18,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/internal/sqltest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -42,7 +43,7 @@ func newSubject(t testing.TB, dialect Dialect, route func(addr string) string) *
 }
 
 func newSubjectOn(t testing.TB, db *sql.DB, dialect Dialect, opts ...Option) *sqltest.Subject {
-	a, logs := newAppOn(t, db, dialect), &sqltest.Log{}
+	a, logs := newAppOn(t, db, dialect), &testkit.Log{}
 	s := New(db, dialect, append(opts, WithWindow(sqltest.Window), WithLogger(logs.Logger()))...)
 	return &sqltest.Subject{
 		Dialect: nameOf(dialect), Store: s, Runner: s.InSQLTx(nil), Log: logs,

@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"

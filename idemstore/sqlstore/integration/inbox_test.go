@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"
@@ -17,14 +17,16 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
 var hangingStatement = map[string]string{
-	"PostgreSQL": "SELECT pg_sleep(3)",
-	"MySQL":      "SELECT sleep(3)",
-	"SQLite":     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1e8) SELECT count(*) FROM n",
+	"PostgreSQL": "SELECT pg_sleep(0.2)",
+	"MySQL":      "SELECT sleep(0.2)",
+	"SQLite":     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1e5) SELECT count(*) FROM n",
 }
 
 func TestInboxAndOnce(t *testing.T) {
@@ -62,6 +64,7 @@ func TestInboxAndOnce(t *testing.T) {
 }
 
 func TestQuerySlowerThanTheReadTimeoutIsRejected(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	var config *mysql.Config
 	newAppOn(t, openMySQL(t, func(c *mysql.Config) { config = c.Clone() }), MySQL)
@@ -134,6 +137,7 @@ func TestReadOnlyConnectionOfBeginIsDiscarded(t *testing.T) {
 }
 
 func TestWorkMayOutlastTheCallTimeout(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	a := newApp(t, databases[0])
 	a.Runner = New(a.db, PostgreSQL, WithCallTimeout(2*time.Second)).InTx(plain(a.db))
@@ -144,17 +148,24 @@ func TestConnectingMayTakeLongerThanACall(t *testing.T) {
 	t.Parallel()
 	var config *pgx.ConnConfig
 	newAppOn(t, openPostgresWith(t, func(c *pgx.ConnConfig) { config = c }), PostgreSQL)
-	slow := stdlib.OptionAfterConnect(func(ctx context.Context, conn *pgx.Conn) error {
-		_, err := conn.Exec(ctx, "SELECT pg_sleep(0.6)")
-		return err
+	type hastyKey struct{}
+	slow := stdlib.OptionAfterConnect(func(ctx context.Context, _ *pgx.Conn) error {
+		if expire, hasty := ctx.Value(hastyKey{}).(func()); hasty {
+			expire()
+			<-ctx.Done()
+		}
+		return ctx.Err()
 	})
-	store := New(closed(t, stdlib.OpenDB(*config, slow)), PostgreSQL)
-	require.Eventually(t, func() bool {
-		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond) // as a guard does
-		defer cancel()
-		_, _, err := store.Lookup(ctx, claimOf("k").ID)
-		return err == nil
-	}, 30*time.Second, 10*time.Millisecond)
+	db := closed(t, stdlib.OpenDB(*config, slow))
+	store := New(db, PostgreSQL)
+	lookUp := func() error { // like a guard, whose deadline is shorter than connecting takes
+		ctx, expire := storetest.WithExpiry(t.Context())
+		_, _, err := store.Lookup(context.WithValue(ctx, hastyKey{}, expire), claimOf("k").ID)
+		return err
+	}
+	require.ErrorIs(t, lookUp(), context.DeadlineExceeded)
+	testkit.Eventually(t, "the store connects in the background", func() bool { return db.Stats().Idle > 0 })
+	require.NoError(t, lookUp())
 }
 
 // openBehindProxy is d.open with a proxy in front of the server, if there is a server.

@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"
@@ -19,6 +19,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // TestLockName has the name that other releases compute with the server's MD5.
@@ -43,6 +44,7 @@ func TestLockName(t *testing.T) {
 }
 
 // TestAbandonedLock has another transaction take the connection that has kept a lock.
+// That doesn't block its key.
 func TestAbandonedLock(t *testing.T) {
 	a := newApp(t, databases[1])
 	var bystanders []*sql.Tx
@@ -80,13 +82,14 @@ func TestAbandonedLockWhenBeginKeepsFailing(t *testing.T) {
 	a.Runner = a.InTx(func(_ context.Context, work func(context.Context, Tx) error) error { return plain(a.db)(limited, work) })
 	_, err := a.run("k", func(context.Context) ([]byte, error) {
 		cancel()
-		require.Eventually(t, func() bool { return a.db.Stats().InUse == 0 }, time.Minute, time.Millisecond)
+		testkit.Eventually(t, "the connection is back in the pool", func() bool { return a.db.Stats().InUse == 0 })
 		return nil, nil
 	})
 	require.Error(t, err)
-	require.Eventually(t, func() bool { _, err := a.replica().run("k", a.pay); return err == nil }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, "the key is free", func() bool { _, err := a.replica().run("k", a.pay); return err == nil })
 }
 
+// TestSessionIsLeftAsItWas: its lock is released, and it keeps its LAST_INSERT_ID and its autocommit.
 func TestSessionIsLeftAsItWas(t *testing.T) {
 	a := newApp(t, databases[1])
 	a.db.SetMaxOpenConns(1)
@@ -110,12 +113,13 @@ func TestSessionIsLeftAsItWas(t *testing.T) {
 	}
 }
 
+// TestPoolWithoutAutocommit: claims are committed all the same.
 func TestPoolWithoutAutocommit(t *testing.T) {
 	t.Parallel()
 	a := newAppOn(t, openMySQL(t, func(c *mysql.Config) { c.Params = map[string]string{"autocommit": "0"} }), MySQL)
 	require.NoError(t, a.Complete(t.Context(), claimOf("k"), []byte("paid"), long))
 	a.db.SetMaxIdleConns(0) // closes them
-	a.db.SetMaxIdleConns(20)
+	a.db.SetMaxIdleConns(poolSize)
 	a.again("k", "paid")
 	idemtest.TestStore(t, func(*testing.T) idemstore.Store { return a.Store })
 	a.Runner = a.InSQLTx(nil)
@@ -196,5 +200,5 @@ func TestTableBehindAView(t *testing.T) {
 	require.NoError(t, a.Complete(t.Context(), claimOf("expired"), nil, time.Nanosecond))
 	_, err := a.sweep(t.Context())
 	assert.NoError(t, err)
-	assert.Eventually(t, func() bool { return a.count("billing_claims") == 1 }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, "the expired claim is deleted", func() bool { return a.count("billing_claims") == 1 })
 }

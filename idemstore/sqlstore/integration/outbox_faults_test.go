@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // attempts is a Publisher that records what it is given.
@@ -139,9 +140,9 @@ func TestOutboxKeepsItsLeaseWhileAWriteWaitsOnMySQL(t *testing.T) {
 
 	failed := make(chan error, 1)
 	go func() { failed <- outbox.Fail(ctx, "holder", []idemoutbox.Failure{{Seq: 1, Attempts: 1}}) }()
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, "the write waits", func() bool {
 		return db.QueryRowContext(ctx, "SELECT 1 FROM information_schema.processlist WHERE db = DATABASE() AND info LIKE 'UPDATE%'").Scan(new(int)) == nil
-	}, time.Minute, 20*time.Millisecond)
+	})
 	held, err := outbox.Acquire(ctx, "holder", time.Hour)
 	require.NoError(t, err)
 	require.True(t, held)
@@ -171,6 +172,7 @@ func TestOutboxDiscardsAReadOnlyConnection(t *testing.T) {
 
 // The manual's wiring for SQLite: the relay gets its turns at the one connection.
 func TestOutboxKeepsUpWithABusyWriterOnSQLite(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	db := openSQLite(t)
 	db.SetMaxOpenConns(1)

@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"
@@ -163,6 +163,7 @@ func TestOutboxKeyWaitsForAMessageThatAWrapperWithholds(t *testing.T) {
 		return make([]error, len(msgs))
 	}
 	relay := &idemoutbox.Relay{Store: &withholding{Store: outbox, stop: stop}, Publisher: idemoutbox.PublisherFunc(publish), PollInterval: 10 * time.Millisecond}
+	relay.Lease, relay.Timeout = time.Hour, time.Hour
 	require.NoError(t, relay.Run(ctx))
 	require.Len(t, published, 1)
 	require.Equal(t, "a1", published[0].ID)

@@ -1,6 +1,6 @@
 //go:build slow
 
-package integration
+package sqlstore_test
 
 import (
 	"cmp"
@@ -44,7 +44,7 @@ func TestSoakOutboxBacklog(t *testing.T) {
 
 		broker := &countingBroker{t: t, next: map[string]int{}, missing: keys * perKey, complete: make(chan struct{})}
 		start := time.Now()
-		startRelay(t, &idemoutbox.Relay{Store: outbox, Publisher: broker, Lease: time.Hour})
+		startRelay(t, &idemoutbox.Relay{Store: outbox, Publisher: broker})
 		select {
 		case <-broker.complete:
 		case <-time.After(length + 2*time.Minute):

@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"
@@ -18,6 +18,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func migratedOutbox(t *testing.T, db *sql.DB, dialect Dialect) *Outbox {
@@ -44,6 +45,7 @@ func commitMessages(t *testing.T, db *sql.DB, outbox *Outbox, msgs ...idemoutbox
 
 // startRelay runs relay until the test ends.
 func startRelay(t *testing.T, relay *idemoutbox.Relay) {
+	relay.Lease, relay.Timeout = time.Hour, time.Hour
 	done := make(chan error)
 	go func() { done <- relay.Run(t.Context()) }()
 	t.Cleanup(func() { require.NoError(t, <-done) })
@@ -55,10 +57,10 @@ var confirmAll = idemoutbox.PublisherFunc(func(_ context.Context, msgs []idemout
 
 func awaitBacklog(t *testing.T, outbox *Outbox, backlog, parked int64) {
 	t.Helper()
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, fmt.Sprint("a backlog of ", backlog, ", with ", parked, " parked"), func() bool {
 		stats, err := outbox.Stats(t.Context())
 		return err == nil && stats.Backlog == backlog && stats.Parked == parked
-	}, time.Minute, 20*time.Millisecond)
+	})
 }
 
 func outboxSuite(t *testing.T, db *sql.DB, dialect Dialect) {
@@ -168,7 +170,7 @@ func TestOutboxMigrate(t *testing.T) {
 func TestOutboxInAnotherSchema(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, d database) {
-		db, schema := d.open(t), newName()+"\"`@outbox"
+		db, schema := d.open(t), testkit.Name()+"\"`@outbox"
 		switch quoted := d.quote(schema); nameOf(d.dialect) {
 		case "PostgreSQL":
 			scratch(t, d.open(t), "CREATE SCHEMA "+quoted, "DROP SCHEMA "+quoted+" CASCADE")

@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"
@@ -7,22 +7,21 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
-	"github.com/idem-go/idem/idemstore/internal/sqltest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // TestWithSchema has a name with quotes, placeholders and the words of the templates.
 func TestWithSchema(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
 		a := newApp(t, d)
-		name := newName() + " NOW CLAIMS @id $1 ?'\"`;\nx"
+		name := testkit.Name() + " NOW CLAIMS @id $1 ?'\"`;\nx"
 		quoted := d.quote(name)
 		switch d.name {
 		case "PostgreSQL":
@@ -34,7 +33,7 @@ func TestWithSchema(t *testing.T) {
 			a.db.SetMaxOpenConns(1)
 			a.must("ATTACH ':memory:' AS " + quoted)
 		}
-		var logs sqltest.Log
+		var logs testkit.Log
 		a.Store = New(a.db, d.dialect, WithSchema(name), WithLogger(logs.Logger()))
 		a.Runner = a.InTx(plain(a.db))
 		for range 2 {
@@ -54,7 +53,7 @@ func TestWithSchema(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, 3, a.count(quoted+".idem_claims"))
 		assert.Zero(t, a.count("idem_claims"))
-		assert.Zero(t, logs.Count("WARN"))
+		assert.Empty(t, logs.Lines("WARN"))
 	})
 }
 
@@ -67,9 +66,7 @@ func TestLocksBelongToTheirTable(t *testing.T) {
 			require.NoError(t, a.db.QueryRowContext(t.Context(), current).Scan(&schema))
 			a.first("k", func(context.Context) ([]byte, error) {
 				other.first("k", other.pay)
-				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-				defer cancel()
-				won, err := New(other.db, d.dialect, WithSchema(schema)).Claim(ctx, claimOf("k"), long)
+				won, err := New(other.db, d.dialect, WithSchema(schema)).Claim(t.Context(), claimOf("k"), long)
 				assert.False(t, won)
 				return nil, err
 			})
@@ -94,9 +91,9 @@ func TestReplicaWithAnotherLock(t *testing.T) {
 	var duplicate sync.WaitGroup
 	old.first("k", func(ctx context.Context) ([]byte, error) {
 		duplicate.Go(func() { a.again("k", "paid") })
-		require.Eventually(t, func() bool {
+		testkit.Eventually(t, "the duplicate waits", func() bool {
 			return a.count("pg_stat_activity WHERE application_name = current_schema() AND wait_event_type = 'Lock'") > 0
-		}, time.Minute, 5*time.Millisecond)
+		})
 		return a.pay(ctx)
 	})
 	duplicate.Wait()
@@ -104,7 +101,7 @@ func TestReplicaWithAnotherLock(t *testing.T) {
 }
 
 func TestMigrateWarnsOfPgstoresTable(t *testing.T) {
-	var logs sqltest.Log
+	var logs testkit.Log
 	require.NoError(t, New(openPostgres(t), PostgreSQL, WithLogger(logs.Logger())).Migrate(t.Context()))
-	assert.Equal(t, 1, logs.Count("pgstore would use another table"))
+	assert.Len(t, logs.Lines("pgstore would use another table"), 1)
 }

@@ -1,17 +1,11 @@
-package integration
+package sqlstore_test
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"database/sql"
-	"fmt"
 	"net/url"
-	"os"
 	"path/filepath"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
@@ -19,9 +13,17 @@ import (
 	"github.com/stretchr/testify/require"
 	_ "modernc.org/sqlite"
 
+	"github.com/idem-go/idem/idemstore/internal/sqltest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
+
+const poolSize = 6
+
+func TestMain(m *testing.M) {
+	sqltest.LimitParallel(4)
+	m.Run()
+}
 
 // database is one kind of database, for a test alone.
 type database struct {
@@ -47,49 +49,29 @@ func each(t *testing.T, test func(t *testing.T, d database)) {
 	}
 }
 
-func newName() string { return "idem_" + strings.ToLower(rand.Text()[:12]) }
-
 // openPostgres returns a pool whose tables are in a schema of the test's.
 func openPostgres(t *testing.T) *sql.DB { return openPostgresWith(t, func(*pgx.ConnConfig) {}) }
 
-func postgresDSN() string {
-	return cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable")
-}
-
 func openPostgresWith(t testing.TB, change func(*pgx.ConnConfig)) *sql.DB {
-	config, err := pgx.ParseConfig(postgresDSN())
+	schema, dsn := testkit.PostgresSchema(t)
+	config, err := pgx.ParseConfig(dsn)
 	require.NoError(t, err)
-	admin := stdlib.OpenDB(*config)
-	if err := admin.PingContext(t.Context()); err != nil {
-		servers.Missing(t, "PostgreSQL", "IDEM_POSTGRES_DSN", fmt.Sprint(config.Host, ":", config.Port), err)
-	}
-	schema := newName()
-	config.RuntimeParams["search_path"], config.RuntimeParams["application_name"] = schema, schema
-	scratch(t, admin, "CREATE SCHEMA "+schema, "DROP SCHEMA "+schema+" CASCADE")
-	config = config.Copy()
+	config.RuntimeParams["application_name"] = schema
 	change(config)
 	return closed(t, stdlib.OpenDB(*config))
 }
 
 // openMySQL returns a pool on a database of the test's.
 func openMySQL(t testing.TB, change func(*mysql.Config)) *sql.DB {
-	config, err := mysql.ParseDSN(cmp.Or(os.Getenv("IDEM_MYSQL_DSN"), "root@tcp(127.0.0.1:3306)/test"))
+	_, dsn := testkit.MySQLDatabase(t)
+	config, err := mysql.ParseDSN(dsn)
 	require.NoError(t, err)
-	open := func() *sql.DB {
-		connector, err := mysql.NewConnector(config)
-		require.NoError(t, err)
-		return sql.OpenDB(connector)
-	}
-	admin := open()
-	if err := admin.PingContext(t.Context()); err != nil {
-		servers.Missing(t, "MariaDB", "IDEM_MYSQL_DSN", config.Addr, err)
-	}
-	config.DBName = newName()
-	scratch(t, admin, "CREATE DATABASE "+config.DBName, "DROP DATABASE "+config.DBName)
 	if change != nil {
 		change(config)
 	}
-	return closed(t, open())
+	connector, err := mysql.NewConnector(config)
+	require.NoError(t, err)
+	return closed(t, sql.OpenDB(connector))
 }
 
 func openSQLite(t *testing.T) *sql.DB {
@@ -97,14 +79,12 @@ func openSQLite(t *testing.T) *sql.DB {
 }
 
 func openFile(t testing.TB, path string, params url.Values) *sql.DB {
-	db, err := sql.Open("sqlite", "file:"+path+"?"+params.Encode())
+	db, err := sql.Open("sqlite", "file:"+path+"?_pragma=synchronous(off)&"+params.Encode())
 	require.NoError(t, err)
 	// Close doesn't wait for a deletion of expired claims, which could create files in a folder that is
 	// being removed.
 	t.Cleanup(func() {
-		for end := time.Now().Add(10 * time.Second); db.Stats().OpenConnections > 0 && time.Now().Before(end); {
-			time.Sleep(time.Millisecond)
-		}
+		testkit.Eventually(t, "the file is closed", func() bool { return db.Stats().OpenConnections == 0 })
 	})
 	return closed(t, db)
 }
@@ -116,12 +96,12 @@ func scratch(t testing.TB, admin *sql.DB, create, drop string) {
 	t.Cleanup(func() {
 		_, err := admin.ExecContext(context.Background(), drop)
 		require.NoError(t, err)
-		require.NoError(t, admin.Close())
 	})
 }
 
 func closed(t testing.TB, db *sql.DB) *sql.DB {
-	db.SetMaxIdleConns(20) // of the default 2, most would be opened anew each time
+	db.SetMaxOpenConns(poolSize)
+	db.SetMaxIdleConns(poolSize) // of the default 2, most would be opened anew each time
 	t.Cleanup(func() { _ = db.Close() })
 	return db
 }

@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"net/http"
@@ -19,6 +19,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestStore(t *testing.T) {
@@ -37,7 +38,7 @@ func TestInTx(t *testing.T) {
 }
 
 // TestParametersOfMySQL has connections that count rows and send arguments in other ways,
-// and that are elsewhere.
+// and that are elsewhere. With clientFoundRows too, a duplicate doesn't win.
 func TestParametersOfMySQL(t *testing.T) {
 	for name, change := range map[string]func(*mysql.Config){
 		"clientFoundRows":   func(c *mysql.Config) { c.ClientFoundRows = true },
@@ -111,24 +112,23 @@ func TestSweep(t *testing.T) {
 			_, err := a.Claim(t.Context(), claimOf(name), lease)
 			require.NoError(t, err)
 		}
-		require.Eventually(t, func() bool {
+		testkit.Eventually(t, "the old claim is deleted", func() bool {
 			_, err := a.sweep(t.Context())
 			return assert.NoError(t, err) && a.count("idem_claims") == 1
-		}, 10*time.Second, 5*time.Millisecond)
+		})
 		_, found, err := a.Lookup(t.Context(), claimOf("new").ID)
 		require.NoError(t, err)
 		assert.True(t, found)
 	})
 }
 
-// TestCopiesAtOnce sends one request 200 times to two replicas.
+// TestCopiesAtOnce sends one request many times to two replicas.
 func TestCopiesAtOnce(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
 		a := newApp(t, d)
-		a.db.SetMaxOpenConns(20)
 		var replicas []http.Handler
 		for _, r := range []*app{a, a.replica()} {
-			e, err := idemhttp.New(r.Runner, "pay", idemhttp.Policy{Wait: time.Minute, Scope: func(*http.Request) string { return "ann" }})
+			e, err := idemhttp.New(r.Runner, "pay", idemhttp.Policy{Wait: testkit.Patience, Scope: func(*http.Request) string { return "ann" }})
 			require.NoError(t, err)
 			replicas = append(replicas, e.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				_, err := a.pay(r.Context())
@@ -137,7 +137,7 @@ func TestCopiesAtOnce(t *testing.T) {
 			})))
 		}
 		var copies sync.WaitGroup
-		for i := range 200 {
+		for i := range testkit.ByTier(30, 30, 200) {
 			copies.Go(func() {
 				r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", strings.NewReader("{}"))
 				r.Header.Set("Idempotency-Key", "k")
@@ -160,13 +160,13 @@ func TestSQLiteWithoutWAL(t *testing.T) {
 	idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return a.Runner })
 }
 
+// TestStricterIsolation: the store's own statements are retried after a conflict.
 func TestStricterIsolation(t *testing.T) {
 	t.Parallel()
 	for _, level := range []string{"repeatable read", "serializable"} {
 		t.Run(level, func(t *testing.T) {
 			t.Parallel()
 			db := openPostgresWith(t, func(c *pgx.ConnConfig) { c.RuntimeParams["default_transaction_isolation"] = level })
-			db.SetMaxOpenConns(16)
 			a := newAppOn(t, db, PostgreSQL)
 			// If the planner knew how small the table is, it would read all of it to find a row by its ctid,
 			// and SERIALIZABLE transactions would abort one another.

@@ -1,6 +1,6 @@
 //go:build slow
 
-package integration
+package sqlstore_test
 
 import (
 	"cmp"

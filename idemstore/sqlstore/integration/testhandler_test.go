@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"
@@ -24,6 +24,7 @@ import (
 	"github.com/idem-go/idem/idemstore/pgstore"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const (
@@ -118,7 +119,7 @@ func TestTestHandlerOnPgstore(t *testing.T) {
 	newBillingStore(t, db, PostgreSQL) // pgstore has the same table
 	var schema string
 	require.NoError(t, db.QueryRowContext(t.Context(), "SELECT current_schema()").Scan(&schema))
-	config, err := pgxpool.ParseConfig(postgresDSN())
+	config, err := pgxpool.ParseConfig(testkit.Postgres.URL())
 	require.NoError(t, err)
 	config.ConnConfig.RuntimeParams["search_path"] = schema
 	pool, err := pgxpool.NewWithConfig(t.Context(), config)

@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 )
 
@@ -49,11 +50,10 @@ func (tx unansweredTx) wait(ctx context.Context, query string) error {
 	return ctx.Err()
 }
 
+// A probe that has timed out isn't taken for a transaction.
 func TestEnqueueBoundsItsProbe(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
 		outbox := New(d.open(t), d.dialect, WithCallTimeout(10*time.Millisecond)).Outbox("events")
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		defer cancel()
-		require.ErrorIs(t, outbox.Enqueue(ctx, unansweredTx{t}, idemoutbox.Message{Topic: "paid"}), sqlcommon.ErrNoResponse)
+		require.ErrorIs(t, outbox.Enqueue(storetest.Context(t), unansweredTx{t}, idemoutbox.Message{Topic: "paid"}), sqlcommon.ErrNoResponse)
 	})
 }

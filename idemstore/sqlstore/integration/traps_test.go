@@ -1,4 +1,4 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"
@@ -17,7 +17,9 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // TestCopiesOfWorkThatFails has replicas insist while the work fails and rolls back. Copies
@@ -25,13 +27,12 @@ import (
 func TestCopiesOfWorkThatFails(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
 		a := newApp(t, d)
-		a.db.SetMaxOpenConns(20)
 		var runs atomic.Int64
 		var copies sync.WaitGroup
 		for range 20 {
 			copies.Go(func() {
 				replica := a.replica()
-				for range 10 {
+				for range testkit.ByTier(3, 3, 10) {
 					_, err := replica.run("k", func(ctx context.Context) ([]byte, error) {
 						runs.Add(1)
 						_, _ = a.pay(ctx)
@@ -79,9 +80,8 @@ func (a *app) consume(id string) (runs int) {
 func TestFirst(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
 		a := newApp(t, d)
-		a.db.SetMaxOpenConns(20)
 		var copies sync.WaitGroup
-		for i := range 60 {
+		for i := range testkit.ByTier(18, 18, 60) {
 			copies.Go(func() { a.consume(fmt.Sprint(i % 3)) })
 		}
 		copies.Wait()
@@ -229,14 +229,15 @@ func TestBeginWithATimeLimit(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
 		a := newApp(t, d)
 		begin := plain(a.db)
+		var expire func()
 		a.Runner = a.InTx(func(ctx context.Context, work func(context.Context, Tx) error) error {
-			ctx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
-			defer cancel()
+			ctx, expire = storetest.WithExpiry(ctx)
 			return begin(ctx, work)
 		})
 		_, err := a.run("k", func(ctx context.Context) ([]byte, error) {
+			expire()
 			<-ctx.Done()
-			require.Eventually(t, func() bool { return a.db.Stats().InUse == 0 }, 10*time.Second, time.Millisecond)
+			testkit.Eventually(t, "the connection is back in the pool", func() bool { return a.db.Stats().InUse == 0 })
 			return nil, nil
 		})
 		require.Error(t, err)
@@ -244,7 +245,7 @@ func TestBeginWithATimeLimit(t *testing.T) {
 		require.NoError(t, err)
 		defer idle.Close()
 		replica := a.replica()
-		require.Eventually(t, func() bool { _, err := replica.run("k", a.pay); return err == nil }, 10*time.Second, time.Millisecond)
+		testkit.Eventually(t, "the key is free", func() bool { _, err := replica.run("k", a.pay); return err == nil })
 		assert.Equal(t, 1, a.payments())
 	})
 }
@@ -306,7 +307,7 @@ func TestStatementThatIsSentTwice(t *testing.T) {
 	store := New(db, SQLite)
 	lossy.lose.Store(true)
 	runs := 0
-	runner := &idemstore.ClaimFirst{Store: store}
+	runner := &idemstore.ClaimFirst{Store: storetest.Patient(store)}
 	rec, err := runner.Run(t.Context(), claimOf("k"), long, func(context.Context) ([]byte, error) { runs++; return nil, nil })
 	require.NoError(t, err)
 	assert.Nil(t, rec)

@@ -1,23 +1,25 @@
-package integration
+package sqlstore_test
 
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"modernc.org/sqlite"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
-	"github.com/idem-go/idem/idemstore/internal/sqltest"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemstore/sqlstore/internal/testhook"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestInSQLTx(t *testing.T) {
@@ -81,7 +83,7 @@ func (a *app) payThroughDB(ctx context.Context) ([]byte, error) {
 
 func TestDBWarnsOfAnotherPool(t *testing.T) {
 	a, other := newApp(t, databases[2]), openSQLite(t)
-	var logs sqltest.Log
+	var logs testkit.Log
 	a.Runner = New(a.db, SQLite, WithLogger(logs.Logger())).InTx(plain(a.db))
 	a.first("k", func(ctx context.Context) ([]byte, error) {
 		for range 2 {
@@ -89,10 +91,11 @@ func TestDBWarnsOfAnotherPool(t *testing.T) {
 		}
 		return nil, nil
 	})
-	assert.Equal(t, 1, logs.Count("tx_test.go"))
+	assert.Len(t, logs.Lines("tx_test.go"), 1)
 }
 
 // TestWorkIgnoresARollback has the database roll the transaction back, and the work go on.
+// Nothing of it is committed.
 func TestWorkIgnoresARollback(t *testing.T) {
 	t.Parallel()
 	t.Run("with an ID", func(t *testing.T) { testIgnoredRollback(t, claimOf("k")) })
@@ -111,10 +114,11 @@ func testIgnoredRollback(t *testing.T, claim idemstore.Claim) {
 			case "MariaDB":
 				a.loseDeadlock(ctx, tx)
 			case "SQLite":
-				limited, cancel := context.WithTimeout(ctx, time.Second)
-				defer cancel()
-				require.Error(t, execScript(limited, tx,
-					"UPDATE counters SET n = (WITH RECURSIVE endless(i) AS (SELECT 1 UNION ALL SELECT i FROM endless) SELECT count(*) FROM endless)"))
+				limited, expire := storetest.WithExpiry(ctx)
+				expiries.Store(t.Name(), expire)
+				_, err := tx.ExecContext(limited,
+					"UPDATE counters SET n = (WITH RECURSIVE endless(i) AS (SELECT expire(?) UNION ALL SELECT i FROM endless) SELECT count(*) FROM endless)", t.Name())
+				require.Error(t, err)
 			default:
 				require.Error(t, execScript(ctx, tx, "SELECT 1 / 0"))
 			}
@@ -127,6 +131,17 @@ func testIgnoredRollback(t *testing.T, claim idemstore.Claim) {
 		}
 		a.first("k", a.payThroughDB)
 		assert.Equal(t, 1, a.payments())
+	})
+}
+
+// expiries has the functions that a statement on SQLite calls as expire(key), to end its own context.
+var expiries sync.Map
+
+func init() {
+	sqlite.MustRegisterScalarFunction("expire", 1, func(_ *sqlite.FunctionContext, args []driver.Value) (driver.Value, error) {
+		expire, _ := expiries.Load(args[0])
+		expire.(func())()
+		return nil, nil
 	})
 }
 
@@ -155,7 +170,7 @@ func (tx expiringTx) QueryContext(ctx context.Context, text string, args ...any)
 	rows, err := tx.Tx.QueryContext(ctx, text, args...)
 	cancel()
 	require.NoError(tx.t, err)
-	require.Eventually(tx.t, func() bool { return rows.Err() != nil }, time.Minute, time.Millisecond)
+	testkit.Eventually(tx.t, "the rows end", func() bool { return rows.Err() != nil })
 	return rows, nil
 }
 

@@ -4,74 +4,34 @@ package pgtest
 
 import (
 	"context"
-	"crypto/rand"
 	"net"
-	"os"
 	"strconv"
-	"strings"
-	"sync"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
 
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
-const variable = "IDEM_POSTGRES_DSN"
-
-// DSN returns the connection string of the server that all tests share.
-func DSN() string {
-	if dsn := os.Getenv(variable); dsn != "" {
-		return dsn
-	}
-	return "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable"
-}
-
-// Addr returns the host and port in DSN.
+// Addr returns the host and port of the shared server.
 func Addr() string {
-	cfg, err := pgx.ParseConfig(DSN())
+	cfg, err := pgx.ParseConfig(testkit.Postgres.URL())
 	if err != nil {
 		return ""
 	}
 	return net.JoinHostPort(cfg.Host, strconv.Itoa(int(cfg.Port)))
 }
 
-var reachable = sync.OnceValue(func() error { return execSQL(DSN(), "SELECT 1") })
-
-func execSQL(dsn, sql string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-	defer cancel()
-	conn, err := pgx.Connect(ctx, dsn)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = conn.Close(ctx) }()
-	_, err = conn.Exec(ctx, sql)
-	return err
-}
-
-// Schema creates a schema on the shared server, returns its name, and drops it after the
-// test.
+// Schema creates a schema on the shared server until the test ends, and returns its name.
 func Schema(t testing.TB) string {
 	t.Helper()
-	if err := reachable(); err != nil {
-		servers.Missing(t, "PostgreSQL", variable, Addr(), err)
-	}
-	name := "idem_test_" + strings.ToLower(rand.Text())
-	if err := execSQL(DSN(), "CREATE SCHEMA "+name); err != nil {
-		t.Fatalf("create schema: %v", err)
-	}
-	t.Cleanup(func() {
-		if err := execSQL(DSN(), "DROP SCHEMA "+name+" CASCADE"); err != nil {
-			t.Logf("drop schema: %v", err)
-		}
-	})
-	return name
+	schema, _ := testkit.PostgresSchema(t)
+	return schema
 }
 
-// Pool opens a pool of at most 8 connections and closes it after the test. The functions
+// Pool opens a pool of at most 6 connections and closes it after the test. The functions
 // may change its configuration.
 func Pool(t testing.TB, dsn string, change ...func(*pgxpool.Config)) *pgxpool.Pool {
 	t.Helper()
@@ -79,7 +39,7 @@ func Pool(t testing.TB, dsn string, change ...func(*pgxpool.Config)) *pgxpool.Po
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg.MaxConns = 8
+	cfg.MaxConns = 6
 	for _, f := range change {
 		f(cfg)
 	}

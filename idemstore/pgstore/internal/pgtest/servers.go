@@ -1,6 +1,7 @@
 package pgtest
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -10,19 +11,18 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // Bouncer starts a pgbouncer in transaction mode in front of the shared server, until the
 // test ends, and makes a pool connect through it.
 func Bouncer(t testing.TB) func(*pgxpool.Config) {
 	t.Helper()
-	cfg, err := pgx.ParseConfig(DSN())
+	cfg, err := pgx.ParseConfig(testkit.Postgres.URL())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,11 +123,7 @@ func (c *Cluster) run(name string, args ...string) {
 // pgbouncer accepts.
 func command(t testing.TB, dir, name string, args ...string) *exec.Cmd {
 	t.Helper()
-	path, err := find(name)
-	if err != nil {
-		servers.Missing(t, name, "PATH", "any folder of programs", err)
-	}
-	cmd := exec.Command(path, args...)
+	cmd := exec.Command(find(t, name), args...)
 	cmd.Dir = dir
 	if uid, gid, ok := unprivileged(t); ok {
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}}
@@ -135,16 +131,12 @@ func command(t testing.TB, dir, name string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// find also looks where Debian has these programs, which isn't in the path.
-func find(name string) (string, error) {
-	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin/" + name)
-	if more, _ := filepath.Glob("/usr/sbin/" + name); len(more) > 0 {
-		found = append(found, more...)
+// find also looks where Debian has PostgreSQL's programs, which isn't in the path.
+func find(t testing.TB, name string) string {
+	if found, _ := filepath.Glob("/usr/lib/postgresql/*/bin/" + name); len(found) > 0 {
+		return found[len(found)-1]
 	}
-	if len(found) > 0 {
-		return found[len(found)-1], nil
-	}
-	return exec.LookPath(name)
+	return testkit.Program(t, name)
 }
 
 func unprivileged(t testing.TB) (uid, gid int, ok bool) {
@@ -153,7 +145,7 @@ func unprivileged(t testing.TB) (uid, gid int, ok bool) {
 	}
 	u, err := user.Lookup("postgres")
 	if err != nil {
-		servers.Missing(t, "the user postgres", "PATH", "this machine", err)
+		t.Fatal(err)
 	}
 	uid, _ = strconv.Atoi(u.Uid)
 	gid, _ = strconv.Atoi(u.Gid)
@@ -178,21 +170,18 @@ func workDir(t testing.TB) string {
 
 func freePort(t testing.TB) uint16 {
 	t.Helper()
-	port, err := strconv.ParseUint(servers.FreePort(t), 10, 16)
+	port, err := strconv.ParseUint(testkit.FreePort(t), 10, 16)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return uint16(port)
 }
 
-// await asks until a server answers: another process has no channel to wait on.
+// await waits until a server responds.
 func await(t testing.TB, what, dsn string) {
 	t.Helper()
-	var err error
-	for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if err = execSQL(dsn, "SELECT 1"); err == nil {
-			return
-		}
-	}
-	t.Fatalf("%s didn't come up: %v", what, err)
+	testkit.Eventually(t, what+" responds", func() bool {
+		conn, err := pgx.Connect(context.Background(), dsn)
+		return err == nil && conn.Close(context.Background()) == nil
+	})
 }

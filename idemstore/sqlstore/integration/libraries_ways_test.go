@@ -1,6 +1,4 @@
-// Package libraries tests sqlstore with the libraries that services use to talk to their
-// database. It is a module of its own, so that sqlstore depends on none of them.
-package libraries
+package sqlstore_test
 
 import (
 	"context"
@@ -26,7 +24,7 @@ type library struct {
 
 type work = func(context.Context, sqlstore.Tx) error
 
-type txKey struct{}
+type libraryKey struct{}
 
 const insert = "INSERT INTO payments (amount) VALUES ($1)"
 
@@ -39,13 +37,13 @@ var libraries = map[string]func(db *sql.DB) library{
 					return err
 				}
 				defer tx.Rollback()
-				if err := work(context.WithValue(ctx, txKey{}, tx), tx); err != nil {
+				if err := work(context.WithValue(ctx, libraryKey{}, tx), tx); err != nil {
 					return err
 				}
 				return tx.Commit()
 			},
 			pay: func(ctx context.Context, amount int) error {
-				_, err := ctx.Value(txKey{}).(*sql.Tx).ExecContext(ctx, insert, amount)
+				_, err := ctx.Value(libraryKey{}).(*sql.Tx).ExecContext(ctx, insert, amount)
 				return err
 			},
 		}
@@ -59,13 +57,13 @@ var libraries = map[string]func(db *sql.DB) library{
 					return err
 				}
 				defer tx.Rollback()
-				if err := work(context.WithValue(ctx, txKey{}, tx), tx); err != nil {
+				if err := work(context.WithValue(ctx, libraryKey{}, tx), tx); err != nil {
 					return err
 				}
 				return tx.Commit()
 			},
 			pay: func(ctx context.Context, amount int) error {
-				_, err := ctx.Value(txKey{}).(*sqlx.Tx).NamedExecContext(ctx,
+				_, err := ctx.Value(libraryKey{}).(*sqlx.Tx).NamedExecContext(ctx,
 					"INSERT INTO payments (amount) VALUES (:amount)", map[string]any{"amount": amount})
 				return err
 			},
@@ -80,7 +78,7 @@ var libraries = map[string]func(db *sql.DB) library{
 		return library{
 			begin: func(ctx context.Context, work work) error {
 				return b.RunInTx(ctx, nil, func(ctx context.Context, tx bun.Tx) error {
-					return work(context.WithValue(ctx, txKey{}, tx), tx.Tx)
+					return work(context.WithValue(ctx, libraryKey{}, tx), tx.Tx)
 				})
 			},
 			pay: func(ctx context.Context, amount int) error {
@@ -88,7 +86,7 @@ var libraries = map[string]func(db *sql.DB) library{
 					ID     int `bun:",pk,autoincrement"`
 					Amount int
 				}
-				_, err := ctx.Value(txKey{}).(bun.Tx).NewInsert().Model(&payment{Amount: amount}).Exec(ctx)
+				_, err := ctx.Value(libraryKey{}).(bun.Tx).NewInsert().Model(&payment{Amount: amount}).Exec(ctx)
 				return err
 			},
 		}
@@ -103,14 +101,14 @@ var libraries = map[string]func(db *sql.DB) library{
 				}
 				tx := begun.(*entsql.Tx) // the ent.Tx that the feature sql/execquery generates calls its methods
 				defer tx.Rollback()
-				if err := work(context.WithValue(ctx, txKey{}, tx), tx); err != nil {
+				if err := work(context.WithValue(ctx, libraryKey{}, tx), tx); err != nil {
 					return err
 				}
 				return tx.Commit()
 			},
 			pay: func(ctx context.Context, amount int) error { // as a generated Create does
 				query, args := entsql.Dialect(dialect.Postgres).Insert("payments").Columns("amount").Values(amount).Query()
-				return ctx.Value(txKey{}).(*entsql.Tx).Exec(ctx, query, args, nil)
+				return ctx.Value(libraryKey{}).(*entsql.Tx).Exec(ctx, query, args, nil)
 			},
 		}
 	},
@@ -122,13 +120,13 @@ var libraries = map[string]func(db *sql.DB) library{
 					return err
 				}
 				defer tx.Rollback()
-				if err := work(context.WithValue(ctx, txKey{}, newQueries(db).WithTx(tx)), tx); err != nil {
+				if err := work(context.WithValue(ctx, libraryKey{}, newQueries(db).WithTx(tx)), tx); err != nil {
 					return err
 				}
 				return tx.Commit()
 			},
 			pay: func(ctx context.Context, amount int) error {
-				return ctx.Value(txKey{}).(*queries).CreatePayment(ctx, amount)
+				return ctx.Value(libraryKey{}).(*queries).CreatePayment(ctx, amount)
 			},
 		}
 	},
@@ -142,12 +140,12 @@ func ofGORM(db *sql.DB, config *gorm.Config) library {
 				return err
 			}
 			return orm.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
-				return work(context.WithValue(ctx, txKey{}, tx), tx.Statement.ConnPool)
+				return work(context.WithValue(ctx, libraryKey{}, tx), tx.Statement.ConnPool)
 			})
 		},
 		pay: func(ctx context.Context, amount int) error {
 			type payment struct{ ID, Amount int }
-			return ctx.Value(txKey{}).(*gorm.DB).Create(&payment{Amount: amount}).Error
+			return ctx.Value(libraryKey{}).(*gorm.DB).Create(&payment{Amount: amount}).Error
 		},
 	}
 }

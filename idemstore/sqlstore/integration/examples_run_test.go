@@ -1,7 +1,7 @@
-// The other files here are links to the examples of sqlstore, whose own module has no driver.
 package sqlstore_test
 
-import _ "modernc.org/sqlite"
+// example_test.go and outbox_example_test.go are links to the examples of sqlstore, whose own module
+// has no driver.
 
 func Example_firstBatch() {
 	ExampleStore_FirstBatch()

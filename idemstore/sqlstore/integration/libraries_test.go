@@ -1,22 +1,17 @@
-package libraries
+package sqlstore_test
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"database/sql"
 	"errors"
-	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"gorm.io/driver/postgres"
@@ -27,29 +22,14 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
 	"github.com/idem-go/idem/idemstore/sqlstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
-// open returns a database with a schema for this test.
-func open(t *testing.T) (db *sql.DB, config *pgx.ConnConfig, schema string) {
-	config, err := pgx.ParseConfig(cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable"))
-	require.NoError(t, err)
-	schema = "libraries_" + strings.ToLower(rand.Text()[:12])
-	config.RuntimeParams["search_path"] = schema
-	db = stdlib.OpenDB(*config)
-	if err := db.PingContext(t.Context()); err != nil {
-		servers.Missing(t, "PostgreSQL", "IDEM_POSTGRES_DSN", fmt.Sprint(config.Host, ":", config.Port), err)
-	}
-	t.Cleanup(func() {
-		_, err := db.ExecContext(context.Background(), "DROP SCHEMA "+schema+" CASCADE")
-		assert.NoError(t, err)
-		assert.NoError(t, db.Close())
-	})
-	for _, text := range []string{"CREATE SCHEMA " + schema, "CREATE TABLE payments (id serial PRIMARY KEY, amount int)"} {
-		_, err := db.ExecContext(t.Context(), text)
-		require.NoError(t, err)
-	}
-	return db, config, schema
+// openPayments returns a database whose table payments has amounts.
+func openPayments(t *testing.T) *sql.DB {
+	db := openPostgres(t)
+	require.NoError(t, execScript(t.Context(), db, "CREATE TABLE payments (id serial PRIMARY KEY, amount int)"))
+	return db
 }
 
 // sum returns how much was paid.
@@ -62,7 +42,7 @@ func TestLibraries(t *testing.T) {
 	for name, of := range libraries {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			db, _, _ := open(t)
+			db := openPayments(t)
 			store := sqlstore.New(db, sqlstore.PostgreSQL)
 			require.NoError(t, store.Migrate(t.Context()))
 			t.Run("consumer", func(t *testing.T) { consumer(t, db, store, of(db)) })
@@ -115,8 +95,9 @@ func endpoint(t *testing.T, db *sql.DB, store *sqlstore.Store, l library) {
 // TestTableOfPgstore has services on both packages share a table, as while one moves from
 // the one to the other.
 func TestTableOfPgstore(t *testing.T) {
-	db, config, schema := open(t)
-	pool, err := pgxpool.New(t.Context(), config.ConnString())
+	var schema string
+	db := openPostgresWith(t, func(c *pgx.ConnConfig) { schema = c.RuntimeParams["search_path"] })
+	pool, err := pgxpool.New(t.Context(), testkit.Postgres.URL())
 	require.NoError(t, err)
 	defer pool.Close()
 	ours, theirs := sqlstore.New(db, sqlstore.PostgreSQL), pgstore.New(pool, pgstore.WithSchema(schema))
@@ -131,8 +112,6 @@ func TestTableOfPgstore(t *testing.T) {
 
 	c.ID = idemstore.NewID("running")
 	_, err = theirs.InTx(pgx.TxOptions{}).Run(t.Context(), c, time.Hour, func(ctx context.Context) ([]byte, error) {
-		ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
-		defer cancel()
 		won, err := ours.Claim(ctx, c, time.Hour)
 		assert.False(t, won)
 		return nil, err
@@ -141,7 +120,7 @@ func TestTableOfPgstore(t *testing.T) {
 }
 
 func TestPoolOfGORMIsRefused(t *testing.T) {
-	db, _, _ := open(t)
+	db := openPayments(t)
 	for _, prepare := range []bool{false, true} {
 		orm, err := gorm.Open(postgres.New(postgres.Config{Conn: db}), &gorm.Config{PrepareStmt: prepare})
 		require.NoError(t, err)

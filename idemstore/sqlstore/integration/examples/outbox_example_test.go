@@ -1,1 +1,0 @@
-../../outbox_example_test.go

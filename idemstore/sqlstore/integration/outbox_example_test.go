@@ -1,0 +1,1 @@
+../outbox_example_test.go
