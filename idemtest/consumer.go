@@ -38,6 +38,7 @@ type Consumer[D idem.Delivery] struct {
 	// The following fields are for [TestRun] only.
 
 	// PublishInOrder is Publish for messages that the broker delivers in this order, also across calls.
+	// If the deliveries have groups, these are of one group.
 	PublishInOrder func(t testing.TB, ids ...string)
 	// Undelivered returns how many messages the broker has not handed to a consumer.
 	Undelivered func(t testing.TB) int

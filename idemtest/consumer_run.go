@@ -38,8 +38,6 @@ func TestRun[D idem.Delivery](t *testing.T, newConsumer func(t testing.TB) Consu
 
 func noGroup[D any](D) string { return "" }
 
-func oneGroup[D any](D) string { return "one" }
-
 func longBackoff(int) time.Duration { return long }
 
 func (c *consumerCheck[D]) maxUnsettled() {
@@ -137,15 +135,13 @@ func (c *consumerCheck[D]) keepsItsPlace(leave func(context.Context, D) error) {
 	var runs runLog
 	followed, release := context.WithCancel(c.Context())
 	defer release()
-	r := c.receiver(succeed)
-	r.Group = oneGroup
-	r.Handle = func(ctx context.Context, d D) error {
+	r := c.groupReceiver(func(ctx context.Context, d D) error {
 		if runs.add(idOf(d)) > 1 || idOf(d) != ids[0] {
 			return nil
 		}
 		<-followed.Done()
 		return leave(ctx, d)
-	}
+	})
 	p := c.start(r)
 	c.await(p, "later messages of the group wait", func() bool { s := r.Status(); return s.Running == 1 && s.Waiting > 0 })
 	release()
@@ -160,13 +156,11 @@ func (c *consumerCheck[D]) orderAfterRestarts() {
 	var runs runLog
 	for i := range restarts {
 		stopped, stop := context.WithCancel(c.Context())
-		r := c.receiver(succeed)
-		r.Group = oneGroup
-		r.Handle = func(_ context.Context, d D) error {
+		r := c.groupReceiver(func(_ context.Context, d D) error {
 			runs.add(idOf(d))
 			<-stopped.Done()
 			return nil
-		}
+		})
 		p := c.startUntil(stopped, r)
 		c.await(p, "later messages of the group wait", func() bool { s := r.Status(); return s.Running == 1 && s.Waiting > 0 })
 		stop()
@@ -174,12 +168,10 @@ func (c *consumerCheck[D]) orderAfterRestarts() {
 		ids = append(ids, fmt.Sprint("late-", i))
 		c.consumer.PublishInOrder(c, ids[len(ids)-1])
 	}
-	r := c.receiver(succeed)
-	r.Group = oneGroup
-	r.Handle = func(_ context.Context, d D) error {
+	r := c.groupReceiver(func(_ context.Context, d D) error {
 		runs.add(idOf(d))
 		return nil
-	}
+	})
 	c.ranInOrder(c.start(r), &runs, ids)
 }
 
@@ -190,6 +182,16 @@ func (c *consumerCheck[D]) publishGroup(n int) (ids []string) {
 	ids = numbered("m", n)
 	c.consumer.PublishInOrder(c, ids...)
 	return ids
+}
+
+// groupReceiver leaves the groups to the adapter if it has any, and else makes one of all messages.
+func (c *consumerCheck[D]) groupReceiver(handle func(context.Context, D) error) *idem.Receiver[D] {
+	r := c.receiver(succeed)
+	r.Handle = handle
+	if !implements[D, idem.Grouper]() {
+		r.Group = func(D) string { return "one" }
+	}
+	return r
 }
 
 func (c *consumerCheck[D]) ranInOrder(p *process[D], runs *runLog, want []string) {

@@ -98,7 +98,7 @@ func (p *publisherTest) anyBody() {
 
 func (p *publisherTest) batch() {
 	p.confirm()
-	msgs := p.messages(53) // several requests, where the broker takes ten in each
+	msgs := p.messages(ifShort(23, 53)) // several requests, where the broker takes ten in each
 	p.confirm(msgs...)
 	p.expect(msgs...)
 }

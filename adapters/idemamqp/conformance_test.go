@@ -9,6 +9,7 @@ import (
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 )
@@ -41,6 +42,22 @@ func TestConsumer(t *testing.T) {
 	})
 }
 
+func TestRun(t *testing.T) {
+	t.Parallel()
+	idemtest.TestRun(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
+		q := newQueueWith(t, nil)
+		proxy, dial := proxied(t)
+		publish := func(_ testing.TB, ids ...string) { q.publish(ids...) }
+		return idemtest.Consumer[*Delivery]{
+			Publish:        publish,
+			PublishInOrder: publish,
+			Run:            func(ctx context.Context, r *Receiver, workers int) error { return Run(ctx, dial, q.name, r, workers) },
+			Undelivered:    func(testing.TB) int { return q.state(q.name).Messages },
+			Disconnect:     func(testing.TB) func() { proxy.Refuse(); return proxy.Restore },
+		}
+	})
+}
+
 func TestPoison(t *testing.T) {
 	t.Parallel()
 	idemtest.TestPoison(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
@@ -69,24 +86,34 @@ func fullQueue() amqp.Table { return amqp.Table{"x-max-length": 0, "x-overflow":
 func TestDeadLetters(t *testing.T) {
 	t.Parallel()
 	idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
-		return deadLetterSetup(t, deadLetterQueueArgs())
+		return newQueueWith(t, nil).deadLetterSetup(deadLetterQueueArgs())
 	})
 }
 
 func TestDeadLettersInADefaultQuorumQueue(t *testing.T) {
 	t.Parallel()
 	idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
-		setup := deadLetterSetup(t, amqp.Table{"x-queue-type": "quorum"})
+		q := newQueueWith(t, nil)
+		if majorVersion(q.conn) < 4 { // such a queue has no delivery limit
+			testkit.Long(t)
+		}
+		setup := q.deadLetterSetup(amqp.Table{"x-queue-type": "quorum"})
 		setup.RefusesList, setup.RefusesSelection = true, true
 		return setup
 	})
 }
 
-func deadLetterSetup(t testing.TB, args amqp.Table) idemtest.DeadLetterSetup[*Delivery] {
-	q := newQueueWith(t, nil)
+func TestRedrive(t *testing.T) {
+	t.Parallel()
+	idemtest.TestRedrive(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
+		return newQueueWith(t, amqp.Table{"x-queue-type": "quorum"}).deadLetterSetup(deadLetterQueueArgs())
+	})
+}
+
+func (q *queue) deadLetterSetup(args amqp.Table) idemtest.DeadLetterSetup[*Delivery] {
 	q.declareWith(q.dead, args)
-	uri, err := amqp.ParseURI(serverURL())
-	require.NoError(t, err)
+	uri, err := amqp.ParseURI(testkit.RabbitMQ.URL())
+	require.NoError(q, err)
 	return idemtest.DeadLetterSetup[*Delivery]{
 		Publish: func(_ testing.TB, body string, headers map[string]string) {
 			q.send("", q.name, fromOutbox(idemoutbox.Message{ID: body, Body: []byte(body), Headers: headers}, "").Publishing)
@@ -110,7 +137,7 @@ func deadLetterSetup(t testing.TB, args amqp.Table) idemtest.DeadLetterSetup[*De
 		Addr:    net.JoinHostPort(uri.Host, strconv.Itoa(uri.Port)),
 		Via: func(_ testing.TB, proxyAddr string) idemdlq.Queue {
 			config := amqp.Config{Dial: func(network, _ string) (net.Conn, error) { return net.Dial(network, proxyAddr) }}
-			return NewDeadLetters(func() (*amqp.Connection, error) { return amqp.DialConfig(serverURL(), config) }, q.dead, q.name)
+			return NewDeadLetters(func() (*amqp.Connection, error) { return amqp.DialConfig(testkit.RabbitMQ.URL(), config) }, q.dead, q.name)
 		},
 	}
 }

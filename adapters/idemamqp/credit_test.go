@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -37,10 +38,11 @@ func always(err error) func() error { return func() error { return err } }
 func (q *queue) awaitKept(b *books, n int) {
 	q.Helper()
 	for _, id := range ids(n) {
-		q.until("retries in memory", func() bool { return b.runsOf(id) > 25 })
+		testkit.Eventually(q, "retries in memory", func() bool { return b.runsOf(id) > 25 })
 	}
 }
 
+// They make the prefetch grow. A message whose id fails counts as kept too.
 func TestKeptMessagesDoNotStopTheQueue(t *testing.T) {
 	t.Parallel()
 	const poison = 2*testPrefetch + 5
@@ -60,11 +62,11 @@ func TestKeptMessagesDoNotStopTheQueue(t *testing.T) {
 			b := q.poisoned(poison, always(test.err))
 			b.HoldTimeout = test.hold
 			stop := q.run(b.Receiver, dial, append(opts, WithID(test.id))...)
-			q.until("good messages handled", b.has(b.handled, 2))
+			testkit.Eventually(q, "good messages handled", b.has(b.handled, 2))
 			require.NoError(t, stop())
 			q.holds(q.name, poison)
-			assert.True(t, b.log.has("pass WithBrokerDeadLetters"))
-			assert.False(t, b.log.has("the last acks"))
+			assert.True(t, b.hasLogged("pass WithBrokerDeadLetters"))
+			assert.False(t, b.hasLogged("the last acks"))
 		})
 	}
 }
@@ -80,10 +82,10 @@ func TestThePrefetchShrinksWhenKeptMessagesSucceed(t *testing.T) {
 		return errRequeue
 	})
 	stop := q.run(b.Receiver, dial, opts...)
-	q.until("good messages handled", b.has(b.handled, 2))
+	testkit.Eventually(q, "good messages handled", b.has(b.handled, 2))
 	fixed.Store(true)
-	q.until("all handled", b.has(b.handled, 2*testPrefetch+2))
-	q.until("single consumer", func() bool { return q.state(q.name).Consumers == 1 })
+	testkit.Eventually(q, "all handled", b.has(b.handled, 2*testPrefetch+2))
+	testkit.Eventually(q, "single consumer", func() bool { return q.state(q.name).Consumers == 1 })
 	require.NoError(t, stop())
 	q.empty()
 	assert.Equal(t, 1, strings.Count(b.log.String(), "idemamqp: consuming"))
@@ -119,12 +121,12 @@ func TestKeptMessagesDoNotHandASingleActiveQueueOver(t *testing.T) {
 	q := newQueueWith(t, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": 20, "x-single-active-consumer": true})
 	active, standby := q.poisoned(testPrefetch, always(errRequeue)), newBooks(t, succeed)
 	stop := q.run(active.Receiver, dial, WithDeliveryLimit(20))
-	q.until("first runs", active.has(active.runs, testPrefetch))
+	testkit.Eventually(q, "first runs", active.has(active.runs, testPrefetch))
 	q.run(standby.Receiver, dial)
 	q.awaitKept(active, testPrefetch)
 	assert.Zero(t, standby.result(idem.Handled))
 	require.NoError(t, stop())
-	q.until("handover", standby.has(standby.handled, testPrefetch+2))
+	testkit.Eventually(q, "handover", standby.has(standby.handled, testPrefetch+2))
 }
 
 func TestAGrownSessionNoticesThatItsQueueIsDeleted(t *testing.T) {
@@ -132,13 +134,14 @@ func TestAGrownSessionNoticesThatItsQueueIsDeleted(t *testing.T) {
 	q, opts := newLimitedQueue(t)
 	b := q.poisoned(2*testPrefetch, always(errRequeue))
 	q.run(b.Receiver, dial, opts...)
-	q.until("good messages handled", b.has(b.handled, 2))
+	testkit.Eventually(q, "good messages handled", b.has(b.handled, 2))
 	q.remove(q.name)
 	q.declareWith(q.name, nil)
 	q.publish("good 3")
-	q.until("new session", b.has(b.handled, 3))
+	testkit.Eventually(q, "new session", b.has(b.handled, 3))
 }
 
+// With one worker, only one of the consumers has room at a time.
 func TestOneWorkerKeepsTheOrderBehindKeptMessages(t *testing.T) {
 	t.Parallel()
 	const total = 300
@@ -159,7 +162,7 @@ func TestOneWorkerKeepsTheOrderBehindKeptMessages(t *testing.T) {
 		q.publish(all[:poison]...)
 		q.awaitKept(b, poison)
 		q.publish(all[poison:]...)
-		q.until("good messages handled", b.has(b.handled, total-poison))
+		testkit.Eventually(q, "good messages handled", b.has(b.handled, total-poison))
 		stop()
 		require.NoError(t, <-result)
 		assert.Equal(t, all[poison:], order)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -18,8 +19,8 @@ func TestADeadLetterHasOriginAndErrorAndReachesNoOtherQueue(t *testing.T) {
 	q, other := newBareQueue(t), newQueueWith(t, nil)
 	b := newBooks(t, reject)
 	stop := q.run(b.Receiver, dial, WithDeclare())
-	q.until("consumer", func() bool { return b.Status().Consuming })
-	uri, err := amqp.ParseURI(serverURL())
+	testkit.Eventually(q, "consumer", func() bool { return b.Status().Consuming })
+	uri, err := amqp.ParseURI(testkit.RabbitMQ.URL())
 	require.NoError(t, err)
 	q.send("", q.name, amqp.Publishing{
 		MessageId: "a", Body: []byte("body"), ContentType: "text/plain", Expiration: "600000", UserId: uri.Username,
@@ -42,10 +43,10 @@ func TestOnlyTheRejectionIsRepeatedWhileTheDeadLetterQueueIsMissing(t *testing.T
 	q := newQueue(t, "classic")
 	b := newBooks(t, reject)
 	stop := q.run(b.Receiver, dial, WithDeadLetterQueue(q.dead))
-	q.until("consumer", func() bool { return b.Status().Consuming })
+	testkit.Eventually(q, "consumer", func() bool { return b.Status().Consuming })
 	q.remove(q.dead)
 	q.publish("a")
-	q.until("warning", func() bool { return b.log.has(ErrUnroutable.Error()) })
+	b.log.Await(t, ErrUnroutable.Error())
 	q.declareWith(q.dead, nil)
 	q.holds(q.dead, 1)
 	require.NoError(t, stop())
@@ -61,10 +62,10 @@ func TestAFailedRejectThroughMsgLosesNothing(t *testing.T) {
 		return nil
 	})
 	q.run(b.Receiver, dial, WithDeadLetterQueue(q.dead))
-	q.until("consumer", func() bool { return b.Status().Consuming })
+	testkit.Eventually(q, "consumer", func() bool { return b.Status().Consuming })
 	q.remove(q.dead)
 	q.publish("a")
-	q.until("second run", func() bool { return b.runsOf("a") > 1 })
+	testkit.Eventually(q, "second run", func() bool { return b.runsOf("a") > 1 })
 	q.declareWith(q.dead, nil)
 	assert.Equal(t, "rejected by the handler", q.take(q.dead, 1)[0].Headers["idem-error"])
 }
@@ -118,9 +119,9 @@ func TestRedrivenMessagesRunAgainAsTheyWerePublished(t *testing.T) {
 			q.send("amq.direct", key, withIDs(ids(messages)...)...)
 			q.run(b.Receiver, dial, opts...)
 			q.redrive(messages) // it ends, though they fail again
-			q.until("second rejections", func() bool { return b.result(idem.Rejected) == 2*messages })
+			testkit.Eventually(q, "second rejections", func() bool { return b.result(idem.Rejected) == 2*messages })
 			q.redrive(messages)
-			q.until("all handled", b.has(b.handled, messages))
+			testkit.Eventually(q, "all handled", b.has(b.handled, messages))
 			q.redrive(0)
 		})
 	}
@@ -160,7 +161,7 @@ func drainWithPoison(t testing.TB, messages int, backoff func(int) time.Duration
 		return nil
 	})
 	b.MaxAttempts, b.Backoff = 5, backoff
-	ctx, stop := context.WithTimeout(t.Context(), 4*patience)
+	ctx, stop := context.WithTimeout(t.Context(), 2*testkit.Patience)
 	defer stop()
 	record := b.Observe
 	b.Observe = func(ctx context.Context, e idem.Event) {
@@ -182,6 +183,7 @@ func drainWithPoison(t testing.TB, messages int, backoff func(int) time.Duration
 }
 
 func TestPoisonMessagesDoNotStopTheOthers(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	drainWithPoison(t, 5000, nil)
 }

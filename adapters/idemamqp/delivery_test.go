@@ -12,6 +12,7 @@ import (
 )
 
 func TestDelivery(t *testing.T) {
+	t.Parallel()
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
@@ -83,4 +84,10 @@ func TestMultipleIsRefused(t *testing.T) {
 	assert.ErrorContains(t, d.Msg().Ack(true), "multiple must be false")
 	assert.ErrorContains(t, d.Msg().Nack(true, true), "multiple must be false")
 	assert.Equal(t, idem.Unsettled, d.Settled())
+}
+
+func TestDeliveryCount(t *testing.T) {
+	headers := amqp.Table{deliveryCountHeader: int64(9)}
+	assert.Equal(t, 10, NewDelivery("orders", amqp.Delivery{Redelivered: true, Headers: headers}).DeliveryCount())
+	assert.Equal(t, 1, NewDelivery("orders", amqp.Delivery{Headers: headers}).DeliveryCount())
 }

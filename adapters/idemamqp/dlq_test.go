@@ -2,7 +2,6 @@ package idemamqp
 
 import (
 	"bytes"
-	"context"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -33,6 +33,7 @@ func letterIDs(letters []idemdlq.Letter) (ids []string) {
 }
 
 func TestLookingKeepsTheOrderOfDeadLetters(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	for name, q := range map[string]*queue{"classic": newQueue(t, "classic"), "quorum": newDeclaredQueue(t)} {
 		all := ids(90)
@@ -91,6 +92,7 @@ func TestTheBrokersDeadLettersAreDescribedAndSelectedWithoutAnID(t *testing.T) {
 }
 
 func TestFailedRedrivesDoNotUseUpALowDeliveryLimit(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	q := newQueueWith(t, fullQueue())
 	q.declareWith(q.dead, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": 1})
@@ -147,18 +149,6 @@ func TestASlowQuorumQueueIsNotTakenForEmpty(t *testing.T) {
 	moved, err := Redrive(t.Context(), dial, q.dead, q.name)
 	require.NoError(t, err)
 	assert.Equal(t, 2, moved)
-}
-
-func TestACancelledRedriveMovesEachMessageOnce(t *testing.T) {
-	t.Parallel()
-	q := newDeclaredQueue(t)
-	q.send("", q.dead, withIDs(ids(redriveBatch+5)...)...)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	moved, err := NewDeadLetters(dial, q.dead, q.name).Redrive(ctx, idemdlq.Filter{}, func(idemdlq.Letter) { cancel() })
-	require.ErrorIs(t, err, context.Canceled)
-	assert.Equal(t, redriveBatch, moved)
-	q.redrive(5)
 }
 
 func TestAMessageDoesNotInheritTheRouteOfARedrivenOne(t *testing.T) {

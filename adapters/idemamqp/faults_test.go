@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -37,7 +38,7 @@ func TestTwoCopiesAreHandledOnceThoughOneWasInAWaitQueue(t *testing.T) {
 		})
 		q.publish("a", "a")
 		stop := q.run(b.Receiver, dial)
-		q.until("copy skipped", func() bool { return b.result(idem.Skipped) == 1 })
+		testkit.Eventually(q, "copy skipped", func() bool { return b.result(idem.Skipped) == 1 })
 		require.NoError(t, stop())
 		q.empty()
 		assert.Equal(t, 1, b.result(idem.Rejected))
@@ -53,7 +54,7 @@ func TestOnlySettledMessagesLeaveTheQueue(t *testing.T) {
 	b := newBooks(t, nil)
 	c := q.consumer(b.Receiver, WithPrefetch(messages))
 	q.publish(ids(messages)...)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
 	left := ids(messages)
 	for len(left) > 0 {
@@ -78,7 +79,7 @@ func TestOnlySettledMessagesLeaveTheQueue(t *testing.T) {
 		c.disconnect()
 	}
 	q.empty()
-	assert.False(t, b.log.has("PRECONDITION_FAILED"))
+	assert.False(t, b.hasLogged("PRECONDITION_FAILED"))
 }
 
 // The connection is cut again and again, under handlers that fail now and then.
@@ -100,10 +101,10 @@ func TestNothingIsLostOrHandledTwiceWhenTheConnectionIsCut(t *testing.T) {
 			q.publish(ids(messages / 10)...)
 			stop := q.run(b.Receiver, l.dial)
 			for i := range cuts {
-				q.until("progress", func() bool { return b.result(idem.Handled) > i*messages/cuts })
+				testkit.Eventually(q, "progress", func() bool { return b.result(idem.Handled) > i*messages/cuts })
 				_ = l.latest().Close()
 			}
-			q.until("all messages handled", b.has(b.handled, messages))
+			testkit.Eventually(q, "all messages handled", b.has(b.handled, messages))
 			require.NoError(t, stop())
 			b.once(t, b.handled)
 			assert.NotRegexp(t, `idem: (ack|requeue|reject) failed`, b.log.String())

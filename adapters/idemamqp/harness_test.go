@@ -1,31 +1,23 @@
 package idemamqp
 
 import (
-	"bytes"
-	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"flag"
-	"log/slog"
 	"net"
-	"os"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/idem-go/idem"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
-
-const patience = 30 * time.Second
 
 var errHandler = errors.New("the handler failed")
 
@@ -36,11 +28,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func serverURL() string {
-	return cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/")
-}
-
-func dial() (*amqp.Connection, error) { return amqp.Dial(serverURL()) }
+func dial() (*amqp.Connection, error) { return amqp.Dial(testkit.RabbitMQ.URL()) }
 
 // queue is a queue that nobody else uses, seen from a connection of its own.
 type queue struct {
@@ -85,7 +73,7 @@ func (q *queue) publish(ids ...string) {
 // take returns the next n messages of a queue, and removes them.
 func (q *queue) take(name string, n int) (msgs []amqp.Delivery) {
 	q.Helper()
-	q.until("messages in "+name, func() bool {
+	testkit.Eventually(q, "messages in "+name, func() bool {
 		msg, ok, err := q.Get(name, true)
 		require.NoError(q, err)
 		if ok {
@@ -100,7 +88,7 @@ func (q *queue) take(name string, n int) (msgs []amqp.Delivery) {
 // settled.
 func (q *queue) abandoned() {
 	q.Helper()
-	q.until("end of the consumer", func() bool { return q.state(q.name).Consumers == 0 })
+	testkit.Eventually(q, "end of the consumer", func() bool { return q.state(q.name).Consumers == 0 })
 }
 
 // empty fails if a message is left when the queue has no consumer.
@@ -110,15 +98,6 @@ func (q *queue) empty() {
 	msg, ok, err := q.Get(q.name, true)
 	require.NoError(q, err)
 	require.Falsef(q, ok, "message %q is left in the queue", msg.MessageId)
-}
-
-func (q *queue) until(what string, done func() bool) {
-	q.Helper()
-	for start := time.Now(); !done(); time.Sleep(2 * time.Millisecond) {
-		if time.Since(start) > patience {
-			q.Fatalf("no %s after %v", what, patience)
-		}
-	}
 }
 
 // run runs r until the test ends, or until stop, which returns the error of Run.
@@ -142,7 +121,7 @@ func (q *queue) run(r *Receiver, dial func() (*amqp.Connection, error), opts ...
 // books is a guarded receiver with a record of what its handler did.
 type books struct {
 	*Receiver
-	log logBuffer
+	log testkit.Log
 
 	mu      sync.Mutex // protects what follows
 	runs    map[string]int
@@ -159,7 +138,7 @@ func newBooks(t testing.TB, handle func(d *Delivery, run int) error) *books {
 	b.Receiver = &Receiver{
 		Guard:   guard,
 		Backoff: func(int) time.Duration { return time.Millisecond },
-		Logger:  slog.New(slog.NewTextHandler(&b.log, nil)),
+		Logger:  b.log.Logger(),
 		Handle: func(_ context.Context, d *Delivery) error {
 			id := d.Msg().MessageId
 			err := handle(d, b.count(b.runs, id))
@@ -210,27 +189,9 @@ func (b *books) once(t testing.TB, in map[string]int) {
 	}
 }
 
+func (b *books) hasLogged(text string) bool { return len(b.log.Lines(text)) > 0 }
+
 func succeed(*Delivery, int) error { return nil }
-
-// logBuffer keeps the log.
-type logBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (l *logBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(p)
-}
-
-func (l *logBuffer) has(text string) bool { return strings.Contains(l.String(), text) }
-
-func (l *logBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
-}
 
 // line is a way to the broker that can be cut, or get stuck.
 type line struct {
@@ -239,8 +200,8 @@ type line struct {
 }
 
 func (l *line) dial() (*amqp.Connection, error) {
-	return amqp.DialConfig(serverURL(), amqp.Config{Dial: func(network, addr string) (net.Conn, error) {
-		c, err := amqp.DefaultDial(patience)(network, addr)
+	return amqp.DialConfig(testkit.RabbitMQ.URL(), amqp.Config{Dial: func(network, addr string) (net.Conn, error) {
+		c, err := amqp.DefaultDial(testkit.Patience)(network, addr)
 		if err != nil {
 			return nil, err
 		}
@@ -278,11 +239,8 @@ func (c *conn) Write(p []byte) (int, error) {
 func newBareQueue(t testing.TB) *queue {
 	t.Helper()
 	conn, err := dial()
-	if err != nil {
-		uri, _ := amqp.ParseURI(serverURL())
-		servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", net.JoinHostPort(uri.Host, strconv.Itoa(uri.Port)), err)
-	}
-	q := &queue{TB: t, conn: conn, name: "idemamqp." + rand.Text()[:12]}
+	testkit.RabbitMQ.Require(t, err)
+	q := &queue{TB: t, conn: conn, name: testkit.Name()}
 	q.dead = q.name + ".dead"
 	q.Channel, err = conn.Channel()
 	require.NoError(t, err)
@@ -353,12 +311,12 @@ func (q *queue) state(name string) amqp.Queue {
 // holds waits until a queue has n messages that are ready for delivery.
 func (q *queue) holds(name string, n int) {
 	q.Helper()
-	q.until(strconv.Itoa(n)+" messages in "+name, func() bool { return q.state(name).Messages == n })
+	testkit.Eventually(q, strconv.Itoa(n)+" messages in "+name, func() bool { return q.state(name).Messages == n })
 }
 
 // proxied returns a proxy to the broker, and a function that dials through it.
 func proxied(t testing.TB) (*testproxy.Proxy, dialer) {
-	proxy, url := testproxy.ForURL(t, serverURL())
+	proxy, url := testproxy.ForURL(t, testkit.RabbitMQ.URL())
 	return proxy, func() (*amqp.Connection, error) { return amqp.Dial(url) }
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemid"
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -27,7 +28,7 @@ func TestTheIDsOfOtherProducers(t *testing.T) {
 	b := newBooks(t, succeed)
 	b.MaxAttempts = 1
 	q.run(b.Receiver, dial, WithIDFrom(idemid.First(idemid.CloudEvents, idemid.Celery)))
-	q.until("all settled", func() bool { return b.result(idem.Handled)+b.result(idem.Skipped)+b.result(idem.Rejected) == 12 })
+	testkit.Eventually(q, "all settled", func() bool { return b.result(idem.Handled)+b.result(idem.Skipped)+b.result(idem.Rejected) == 12 })
 	assert.Equal(t, []int{5, 5, 0}, []int{b.result(idem.Handled), b.result(idem.Skipped), b.runsOf("broken")})
 	assert.Equal(t, 1, strings.Count(b.log.String(), "WithIDFrom found no id"))
 

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 )
@@ -23,7 +24,7 @@ func TestAQueueWithoutALeaderShowsInTheStatus(t *testing.T) {
 		}
 		return inspectQueue(conn, name)
 	})
-	q.until("reported", func() bool { return !b.Status().Consuming && b.log.has("no leader") })
+	testkit.Eventually(q, "reported", func() bool { return !b.Status().Consuming && b.hasLogged("no leader") })
 	elected.Store(true)
-	q.until("consuming", func() bool { return b.Status().Consuming })
+	testkit.Eventually(q, "consuming", func() bool { return b.Status().Consuming })
 }

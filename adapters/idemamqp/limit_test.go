@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -56,8 +57,8 @@ func TestRequeuesStopShortOfTheDeliveryLimit(t *testing.T) {
 			b.HoldTimeout, b.Backoff = test.hold, func(int) time.Duration { return test.hold }
 			q.publish(ids(20)...)
 			q.run(b.Receiver, dial, opts...)
-			q.until("all handled", b.has(b.handled, 20))
-			assert.True(t, b.log.has(nearLimitLine))
+			testkit.Eventually(q, "all handled", b.has(b.handled, 20))
+			assert.True(t, b.hasLogged(nearLimitLine))
 			assert.Empty(t, b.loggedAsDropped())
 		})
 	}
@@ -69,7 +70,7 @@ func (q *queue) restart(times, messages int, opts ...Option) *books {
 	b.Group, b.Backoff = oneGroup, anHour
 	for range times {
 		stop := q.run(b.Receiver, dial, opts...)
-		q.until("all delivered", func() bool { s := b.Status(); return s.BackingOff+s.Waiting == messages })
+		testkit.Eventually(q, "all delivered", func() bool { s := b.Status(); return s.BackingOff+s.Waiting == messages })
 		require.NoError(q, stop())
 	}
 	return b
@@ -80,7 +81,7 @@ func TestEachMessageThatRestartsDropIsLogged(t *testing.T) {
 	q, opts := newLimitedQueue(t)
 	q.publish(ids(30)...)
 	b := q.restart(20, 30, opts...)
-	assert.True(t, b.log.has(nearLimitLine))
+	assert.True(t, b.hasLogged(nearLimitLine))
 	assert.Empty(t, b.loggedAsDropped())
 	q.holds(q.name, 30)
 
@@ -97,7 +98,7 @@ func TestPrefetchedMessagesAreLoggedThoughTheReceiverNeverSawThem(t *testing.T) 
 	for range 2 {
 		_, err := c.next(t.Context())
 		require.NoError(t, err)
-		q.until("prefetch", func() bool { return c.session.received.Load() == 10 })
+		testkit.Eventually(q, "prefetch", func() bool { return c.session.received.Load() == 10 })
 		c.disconnect()
 	}
 	assert.ElementsMatch(t, ids(10), b.loggedAsDropped())
@@ -119,13 +120,14 @@ func TestDroppedMessagesAreLoggedWithTheProgramsIDs(t *testing.T) {
 		require.NoError(t, err)
 		_, err = d.Identity()
 		require.NoError(t, err)
-		q.until("prefetch", func() bool { return c.session.received.Load() == 3 })
+		testkit.Eventually(q, "prefetch", func() bool { return c.session.received.Load() == 3 })
 		c.disconnect()
 	}
 	assert.ElementsMatch(t, []string{"order-seen", "order-prefetched", "malformed"}, b.loggedAsDropped())
 }
 
 func TestEachMessageThatConsumerTimeoutsDropIsLogged(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	q := newBareQueue(t)
 	q.needsRabbitMQ4()
@@ -140,6 +142,7 @@ func TestEachMessageThatConsumerTimeoutsDropIsLogged(t *testing.T) {
 }
 
 func TestADeclaredQueueSurvivesRestartsAndALongOutage(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	q := newDeclaredQueue(t)
 	q.publish(ids(20)...)
@@ -154,7 +157,7 @@ func TestADeclaredQueueSurvivesRestartsAndALongOutage(t *testing.T) {
 	})
 	b.MaxAttempts, b.HoldTimeout = 5, 20*time.Millisecond
 	stop := q.run(b.Receiver, dial, WithDeclare())
-	q.until("all handled", b.has(b.handled, 20))
+	testkit.Eventually(q, "all handled", b.has(b.handled, 20))
 	require.NoError(t, stop())
 	assert.NotContains(t, b.log.String(), "level=ERROR")
 	assert.Zero(t, q.state(q.dead).Messages)
@@ -180,7 +183,7 @@ func TestAPrefetchOfOneSinglesOutAMessageThatKillsTheProcess(t *testing.T) {
 		return errHandler
 	})
 	q.run(b.Receiver, dial, WithPrefetch(1))
-	q.until("the others handled", b.has(b.handled, 2))
+	testkit.Eventually(q, "the others handled", b.has(b.handled, 2))
 	assert.Equal(t, "killer", q.take(q.dead, 1)[0].MessageId)
 }
 
@@ -218,9 +221,9 @@ func TestTheBrokerDeadLettersPoisonThatFillsThePrefetch(t *testing.T) {
 		b := q.poisoned(testPrefetch, always(failure))
 		b.HoldTimeout = hold
 		q.run(b.Receiver, dial, opts...)
-		q.until("good messages handled", b.has(b.handled, 2))
+		testkit.Eventually(q, "good messages handled", b.has(b.handled, 2))
 		q.holds(q.dead, testPrefetch)
-		assert.False(t, b.log.has("WithBrokerDeadLetters"))
+		assert.False(t, b.hasLogged("WithBrokerDeadLetters"))
 	}
 }
 
@@ -271,5 +274,5 @@ func TestWithDeclareAloneKeepsAMessageNearTheLimit(t *testing.T) {
 	})
 	q.publish("a")
 	q.run(b.Receiver, dial, WithDeclare(), WithDeliveryLimit(4))
-	q.until("message handled", b.has(b.handled, 1))
+	testkit.Eventually(q, "message handled", b.has(b.handled, 1))
 }

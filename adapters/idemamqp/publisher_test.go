@@ -182,6 +182,7 @@ func TestTheHeaderContentTypeSetsTheProperty(t *testing.T) {
 	}
 }
 
+// A missing exchange fails only its own messages.
 func TestAHookRoutesAndItsMistakesFailOneMessage(t *testing.T) {
 	t.Parallel()
 	q := newQueueWith(t, nil)

@@ -8,21 +8,11 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
-
-func TestRunHandlesMessagesUntilItsContextEnds(t *testing.T) {
-	q := newQueue(t, "classic")
-	b := newBooks(t, succeed)
-	stop := q.run(b.Receiver, dial)
-	q.publish(ids(20)...)
-	q.until("20 messages handled", b.has(b.handled, 20))
-	require.NoError(t, stop())
-	q.empty()
-}
 
 func TestRunRefusesBadArguments(t *testing.T) {
 	ctx, r := t.Context(), newBooks(t, succeed).Receiver
@@ -46,7 +36,7 @@ func TestRunReturnsErrorsThatOnlyAnotherConfigurationCanMend(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, "classic")
 	dialWith := func(change func(*amqp.URI)) func() (*amqp.Connection, error) {
-		uri, err := amqp.ParseURI(serverURL())
+		uri, err := amqp.ParseURI(testkit.RabbitMQ.URL())
 		require.NoError(t, err)
 		change(&uri)
 		return func() (*amqp.Connection, error) { return amqp.Dial(uri.String()) }
@@ -62,11 +52,14 @@ func TestRunReturnsErrorsThatOnlyAnotherConfigurationCanMend(t *testing.T) {
 		"dial panicked: oops":              {q.name, func() (*amqp.Connection, error) { panic("oops") }},
 		"inequivalent arg":                 {q.name, func() (*amqp.Connection, error) { return nil, DeclareQueue(q.conn, q.name) }},
 		"Recovery must be nil": {q.name, func() (*amqp.Connection, error) {
-			return amqp.DialConfig(serverURL(), amqp.Config{Recovery: &amqp.Recovery{}})
+			return amqp.DialConfig(testkit.RabbitMQ.URL(), amqp.Config{Recovery: &amqp.Recovery{}})
 		}},
 	} {
 		t.Run(text, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			if strings.Contains(text, "password") { // the broker delays its refusal, and Run tries again
+				testkit.Long(t)
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 			defer cancel()
 			err := Run(ctx, run.dial, run.queue, newBooks(t, succeed).Receiver, 1)
 			assert.ErrorContains(t, err, text)
@@ -78,7 +71,7 @@ func TestRunReturnsErrorsThatOnlyAnotherConfigurationCanMend(t *testing.T) {
 func TestRunWaitsForABrokerThatIsNotUpYet(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, "classic")
-	nobody := "amqp://127.0.0.1:" + servers.FreePort(t)
+	nobody := "amqp://127.0.0.1:" + testkit.FreePort(t)
 	calls := 0
 	b := newBooks(t, succeed)
 	q.run(b.Receiver, func() (*amqp.Connection, error) {
@@ -88,8 +81,8 @@ func TestRunWaitsForABrokerThatIsNotUpYet(t *testing.T) {
 		return dial()
 	})
 	q.publish("a")
-	q.until("message handled", b.has(b.handled, 1))
-	assert.True(t, b.log.has("connection refused"))
+	testkit.Eventually(q, "message handled", b.has(b.handled, 1))
+	assert.True(t, b.hasLogged("connection refused"))
 }
 
 func TestRunReturnsWhileTheClientIsDialing(t *testing.T) {
@@ -113,14 +106,14 @@ func TestRunGoesOnWhenTheQueueWasDeleted(t *testing.T) {
 		b := newBooks(t, succeed)
 		q.run(b.Receiver, dial)
 		q.publish("a")
-		q.until("message handled", b.has(b.handled, 1))
+		testkit.Eventually(q, "message handled", b.has(b.handled, 1))
 		_, err := q.QueueDelete(q.name, false, false, false)
 		require.NoError(t, err)
-		q.until("word of it", func() bool { return b.log.has("the broker has cancelled the consumer") })
-		q.until("attempt to consume again", func() bool { return b.log.has("NOT_FOUND") })
+		b.log.Await(t, "the broker has cancelled the consumer")
+		b.log.Await(t, "NOT_FOUND")
 		q.declare(kind)
 		q.publish("b")
-		q.until("message handled", b.has(b.handled, 2))
+		testkit.Eventually(q, "message handled", b.has(b.handled, 2))
 	}
 }
 
@@ -139,8 +132,8 @@ func TestRunGoesOnWhenTheBrokerHasClosedTheChannel(t *testing.T) {
 	})
 	stop := q.run(b.Receiver, dial)
 	q.publish("a")
-	q.until("message handled", b.has(b.handled, 1))
-	assert.True(t, b.log.has("PRECONDITION_FAILED - unknown delivery tag 99"))
+	testkit.Eventually(q, "message handled", b.has(b.handled, 1))
+	assert.True(t, b.hasLogged("PRECONDITION_FAILED - unknown delivery tag 99"))
 	require.NoError(t, stop())
 	q.empty()
 }
@@ -157,12 +150,12 @@ func TestRunGoesOnWhileAWriteHangs(t *testing.T) {
 	})
 	stop := q.run(b.Receiver, l.dial)
 	q.publish("a")
-	q.until("message handled", b.has(b.handled, 1))
+	testkit.Eventually(q, "message handled", b.has(b.handled, 1))
 	first := l.latest()
 	defer close(first.release)
 	<-first.waiting // the ack
 	require.NoError(t, first.Close())
-	q.until("copy skipped", func() bool { return b.result(idem.Skipped) == 1 })
+	testkit.Eventually(q, "copy skipped", func() bool { return b.result(idem.Skipped) == 1 })
 	require.NoError(t, stop())
 	q.empty()
 }
@@ -176,7 +169,7 @@ func TestStopGivesBackInOrderAndCountsOnce(t *testing.T) {
 	b.Backoff = func(int) time.Duration { return time.Hour }
 	q.publish(ids(30)...)
 	stop := q.run(b.Receiver, dial, WithPrefetch(20))
-	q.until("20 messages failed", b.has(b.runs, 20))
+	testkit.Eventually(q, "20 messages failed", b.has(b.runs, 20))
 	require.NoError(t, stop())
 	q.abandoned()
 	for i, msg := range q.take(q.name, 30) {

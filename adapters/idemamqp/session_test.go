@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -37,7 +38,7 @@ func TestACleanStopLosesNoAckOfAQuorumQueue(t *testing.T) {
 			q := newQueueWith(t, amqp.Table{"x-queue-type": "quorum", "x-single-active-consumer": singleActive})
 			q.publish(ids(300)...)
 			q.stopAfterABurst(300, ordered)
-			q.until("requeue", func() bool { return q.state(q.name).Messages > 0 })
+			testkit.Eventually(q, "requeue", func() bool { return q.state(q.name).Messages > 0 })
 			assert.Equal(t, 1, q.state(q.name).Messages, "ordered: %v, single active: %v", ordered, singleActive)
 		}
 	}
@@ -65,17 +66,18 @@ func TestACleanStopKeepsTheOrderOfABacklog(t *testing.T) {
 }
 
 func TestAStopDoesNotWaitLongForABrokerThatHangs(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	q := newQueueWith(t, nil)
 	proxy, dial := proxied(t)
 	b := newBooks(t, succeed)
 	stop := q.run(b.Receiver, dial)
-	q.until("consumer", func() bool { return b.Status().Consuming })
+	testkit.Eventually(q, "consumer", func() bool { return b.Status().Consuming })
 	proxy.Freeze()
 	stopped := make(chan error, 1)
 	go func() { stopped <- stop() }()
-	q.until("warning", func() bool { return b.log.has("the last acks may not have reached") })
-	assert.True(t, b.log.has("deadline exceeded"))
+	b.log.Await(t, "the last acks may not have reached")
+	assert.True(t, b.hasLogged("deadline exceeded"))
 	proxy.Restore()
 	require.NoError(t, <-stopped)
 }
@@ -92,7 +94,7 @@ func (q *queue) inOrder(n int, handle func(*Delivery, int) error) (b *books, ver
 	})
 	b.Group = oneGroup
 	return b, func() {
-		q.until("all handled", b.has(b.handled, n))
+		testkit.Eventually(q, "all handled", b.has(b.handled, n))
 		assert.Equal(q, ids(n), order)
 	}
 }
@@ -112,10 +114,10 @@ func TestASingleActiveConsumerHandsOverInOrder(t *testing.T) {
 			})
 			first.Group, first.Backoff = oneGroup, anHour
 			stop := q.run(first.Receiver, dial, WithPrefetch(10))
-			q.until("a failure", first.has(first.runs, 2))
+			testkit.Eventually(q, "a failure", first.has(first.runs, 2))
 			second, verify := q.inOrder(20, succeed)
 			q.run(second.Receiver, dial)
-			q.until("successor", func() bool { return second.Status().Consuming })
+			testkit.Eventually(q, "successor", func() bool { return second.Status().Consuming })
 			require.NoError(t, stop())
 			verify()
 		})
@@ -167,12 +169,12 @@ func TestALostConnectionIsNoticedWhileAllWorkersAreBusy(t *testing.T) {
 	b.Backoff = anHour
 	q.publish("failing", "a", "b", "c", "d")
 	q.run(b.Receiver, dial)
-	q.until("busy workers", func() bool { s := b.Status(); return s.Running == 4 && s.BackingOff == 1 })
+	testkit.Eventually(q, "busy workers", func() bool { s := b.Status(); return s.Running == 4 && s.BackingOff == 1 })
 	proxy.Cut()
-	q.until("end of the backoff", func() bool { s := b.Status(); return !s.Consuming && s.BackingOff == 0 })
-	q.until("warning", func() bool { return b.log.has("not consuming") })
+	testkit.Eventually(q, "end of the backoff", func() bool { s := b.Status(); return !s.Consuming && s.BackingOff == 0 })
+	b.log.Await(t, "not consuming")
 	release()
-	q.until("redeliveries skipped", func() bool { return b.result(idem.Skipped) == 4 })
+	testkit.Eventually(q, "redeliveries skipped", func() bool { return b.result(idem.Skipped) == 4 })
 	b.once(t, b.handled)
 }
 
@@ -182,9 +184,9 @@ func TestAStreamIsWarnedOfOnce(t *testing.T) {
 	q.publish("earlier")
 	b := newBooks(t, succeed)
 	q.run(b.Receiver, dial)
-	q.until("consumer", func() bool { return b.Status().Consuming })
+	testkit.Eventually(q, "consumer", func() bool { return b.Status().Consuming })
 	q.publish(ids(5)...)
-	q.until("all handled", b.has(b.handled, 5))
+	testkit.Eventually(q, "all handled", b.has(b.handled, 5))
 	assert.Equal(t, 1, strings.Count(b.log.String(), `level=WARN msg="idemamqp: the queue is a stream`))
 }
 
@@ -194,27 +196,21 @@ func TestAnOrderedConsumerOfAStreamStopsQuietly(t *testing.T) {
 	b := newBooks(t, succeed)
 	b.Group = oneGroup
 	stop := q.run(b.Receiver, dial)
-	q.until("consumer", func() bool { return b.Status().Consuming })
+	testkit.Eventually(q, "consumer", func() bool { return b.Status().Consuming })
 	q.publish(ids(5)...)
-	q.until("all handled", b.has(b.handled, 5))
+	testkit.Eventually(q, "all handled", b.has(b.handled, 5))
 	require.NoError(t, stop())
 	assert.NotContains(t, b.log.String(), "the last acks")
 }
 
 func TestMaxUnsettledBoundsThePrefetch(t *testing.T) {
 	t.Parallel()
-	for _, opts := range [][]Option{nil, {WithPrefetch(100)}} {
-		q := newQueueWith(t, nil)
-		q.publish(ids(50)...)
-		b := newBooks(t, func(d *Delivery, _ int) error {
-			assert.Equal(t, 7, d.Prefetch())
-			return errHandler
-		})
-		b.MaxUnsettled, b.Backoff = 7, anHour
-		q.run(b.Receiver, dial, opts...)
-		q.until("7 runs", b.has(b.runs, 7))
-		assert.Equal(t, 43, q.state(q.name).Messages)
-	}
+	q, b := newQueueWith(t, nil), newBooks(t, nil)
+	q.publish("a", "b")
+	b.MaxUnsettled = 7
+	d, err := q.consumer(b.Receiver, WithPrefetch(100)).next(t.Context())
+	require.NoError(t, err)
+	assert.Equal(t, 7, d.Prefetch())
 }
 
 func TestAttemptsCountAcrossConnections(t *testing.T) {

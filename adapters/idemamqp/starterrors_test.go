@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -37,14 +38,14 @@ func TestRunDialsAgainIfTheFirstConnectionIsCut(t *testing.T) {
 			if dials++; dials > 1 {
 				return dial()
 			}
-			return amqp.DialConfig(serverURL(), amqp.Config{Dial: func(network, addr string) (net.Conn, error) {
+			return amqp.DialConfig(testkit.RabbitMQ.URL(), amqp.Config{Dial: func(network, addr string) (net.Conn, error) {
 				c, err := net.Dial(network, addr)
 				brittle := &brittleConn{Conn: c}
 				brittle.writesLeft.Store(write)
 				return brittle, err
 			}})
 		})
-		q.until(fmt.Sprint("consumer after a cut at write ", write), func() bool { return b.Status().Consuming })
+		testkit.Eventually(q, fmt.Sprint("consumer after a cut at write ", write), func() bool { return b.Status().Consuming })
 		require.NoError(t, stop())
 		assert.Equal(t, 2, dials)
 	}
@@ -70,21 +71,22 @@ func TestRefusalsThatPassAreNotFatal(t *testing.T) {
 }
 
 func TestABrokerThatDoesNotRespondIsReported(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	q := newQueueWith(t, nil)
 	proxy, dial := proxied(t)
 	proxy.Freeze()
 	b := newBooks(t, succeed)
 	q.run(b.Receiver, dial)
-	q.until("warning", func() bool { return b.log.has(errNoResponse.Error()) })
+	b.log.Await(t, errNoResponse.Error())
 	proxy.Restore()
-	q.until("consumer", func() bool { return b.Status().Consuming })
+	testkit.Eventually(q, "consumer", func() bool { return b.Status().Consuming })
 }
 
 func TestRunChecksItsQueuesAtTheStart(t *testing.T) {
 	t.Parallel()
 	q := newQueueWith(t, nil)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
 	r := newBooks(t, succeed).Receiver
 	assert.ErrorContains(t, Run(ctx, dial, q.name, r, 1, WithDeadLetterQueue(q.dead)), "no queue '"+q.dead)

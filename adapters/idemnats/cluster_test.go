@@ -2,11 +2,11 @@ package idemnats
 
 import (
 	"cmp"
-	"crypto/rand"
 	"os"
 	"testing"
 	"time"
 
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 )
@@ -14,20 +14,20 @@ import (
 // newClusterQueue is newQueue on the NATS 2.10 cluster of scripts/servers, if there is one.
 func newClusterQueue(t testing.TB) *queue {
 	t.Helper()
-	return newQueueOn(t, connectTo(t, cmp.Or(os.Getenv("IDEM_NATS_CLUSTER_URL"), serverURL())), "idemnats-"+rand.Text())
+	return newQueueOn(t, connectTo(t, cmp.Or(os.Getenv("IDEM_NATS_CLUSTER_URL"), testkit.NATS.URL())), testkit.Name())
 }
 
 // awaitStream and awaitConsumer wait for a cluster's leader, which may learn of a new stream or
 // consumer after the server that has confirmed it.
 func (q *queue) awaitStream(subject string) {
-	q.eventually(func() bool {
+	testkit.Eventually(q, "the leader knows the stream", func() bool {
 		_, err := q.js.StreamNameBySubject(q.Context(), subject)
 		return err == nil
 	})
 }
 
 func (q *queue) awaitConsumer(want string) {
-	q.eventually(func() (known bool) {
+	testkit.Eventually(q, "the leader knows the consumer", func() (known bool) {
 		for name := range q.stream.ConsumerNames(q.Context()).Name() {
 			known = known || name == want
 		}
@@ -45,7 +45,7 @@ func (q *queue) limit(stream jetstream.Stream, maxMsgs int64, window time.Durati
 		config.Replicas = 3
 	}
 	require.NoError(q, q.js.DeleteStream(q.Context(), config.Name))
-	q.eventually(func() bool { // a new cluster may not know all its servers yet
+	testkit.Eventually(q, "the stream is created", func() bool { // a new cluster may not know all its servers yet
 		var err error
 		stream, err = q.js.CreateStream(q.Context(), config)
 		return err == nil

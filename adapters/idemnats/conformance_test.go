@@ -3,6 +3,7 @@ package idemnats
 import (
 	"context"
 	"encoding/json"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestDeliveries(t *testing.T) {
@@ -62,7 +64,7 @@ func (q *queue) terminated() func(t testing.TB, n int) []string {
 	require.NoError(q, q.js.Conn().Flush())
 	return func(t testing.TB, n int) (ids []string) {
 		for range n {
-			msg, err := sub.NextMsg(patience)
+			msg, err := sub.NextMsg(testkit.Patience)
 			require.NoError(t, err)
 			var advisory struct {
 				Sequence uint64 `json:"stream_seq"`
@@ -78,37 +80,68 @@ func (q *queue) terminated() func(t testing.TB, n int) []string {
 
 func TestConsumer(t *testing.T) {
 	t.Parallel()
-	testConsumer(t, func(js jetstream.JetStream) jetstream.JetStream { return js })
+	idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] { return newQueue(t).consumer(false) })
 }
 
 func TestConsumerThroughAWrapper(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
-	testConsumer(t, func(js jetstream.JetStream) jetstream.JetStream { return wrap(js) })
+	idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] { return newQueue(t).consumer(true) })
 }
 
-func testConsumer(t *testing.T, through func(jetstream.JetStream) jetstream.JetStream) {
-	idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
-		q := newQueue(t)
-		proxy, js := q.connectByProxy()
-		return idemtest.Consumer[*Delivery]{
-			Publish: func(_ testing.TB, ids ...string) { q.publishAll(ids) },
-			Run: func(ctx context.Context, r *Receiver, workers int) error {
-				return Run(ctx, through(js), q.name, consumerName, r, workers, func(s *source) { s.delay = 10 * time.Millisecond })
-			},
-			Remaining: func(testing.TB) int {
-				info := q.info()
-				return int(info.NumPending) + info.NumAckPending
-			},
-			LimitDeliveries: func(t testing.TB) int {
-				require.NoError(t, q.stream.DeleteConsumer(t.Context(), consumerName))
-				q.config.MaxDeliver = 2
-				q.configure(q.config)
-				return q.config.MaxDeliver
-			},
-			Disconnect:   func(testing.TB) func() { proxy.Refuse(); return proxy.Restore },
-			Misconfigure: func(t testing.TB) { require.NoError(t, q.stream.DeleteConsumer(t.Context(), consumerName)) },
-		}
+func TestRun(t *testing.T) {
+	t.Parallel()
+	idemtest.TestRun(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
+		return newQueue(t, withAckWait(time.Hour)).consumer(false)
 	})
+}
+
+func TestRunThroughAWrapper(t *testing.T) {
+	testkit.Long(t)
+	t.Parallel()
+	idemtest.TestRun(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
+		return newQueue(t, withAckWait(time.Hour)).consumer(true)
+	})
+}
+
+func (q *queue) consumer(wrapped bool) idemtest.Consumer[*Delivery] {
+	proxy, remote := q.connectByProxy()
+	var refusing atomic.Bool
+	publish := func(_ testing.TB, ids ...string) { q.publishAll(ids) }
+	return idemtest.Consumer[*Delivery]{
+		Publish:        publish,
+		PublishInOrder: publish,
+		Run: func(ctx context.Context, r *Receiver, workers int) error {
+			js := remote
+			if refusing.Load() { // the first request has to time out
+				js = withTimeout(q, js, 100*time.Millisecond)
+			}
+			if wrapped {
+				js = wrap(js)
+			}
+			return Run(ctx, js, q.name, consumerName, r, workers, func(s *source) { s.delay = 10 * time.Millisecond })
+		},
+		Remaining: func(testing.TB) int {
+			info := q.info()
+			return int(info.NumPending) + info.NumAckPending
+		},
+		Undelivered: func(testing.TB) int { return int(q.info().NumPending) },
+		LimitDeliveries: func(t testing.TB) int {
+			require.NoError(t, q.stream.DeleteConsumer(t.Context(), consumerName))
+			q.config.MaxDeliver = 2
+			q.configure(q.config)
+			return q.config.MaxDeliver
+		},
+		ShortenDeadline: func(t testing.TB) time.Duration {
+			testkit.Slow(t)
+			q.config.AckWait = shortWait
+			q.configure(q.config)
+			return shortWait
+		},
+		Disconnect:   func(testing.TB) func() { refusing.Store(true); proxy.Refuse(); return proxy.Restore },
+		Freeze:       func(t testing.TB) func() { testkit.Long(t); proxy.Freeze(); return proxy.Restore },
+		Misconfigure: func(t testing.TB) { require.NoError(t, q.stream.DeleteConsumer(t.Context(), consumerName)) },
+	}
 }
 
 func (q *queue) runner(consumer string, opts ...Option) func(context.Context, *Receiver, int) error {
@@ -140,12 +173,20 @@ func TestDeadLetters(t *testing.T) {
 	t.Parallel()
 	for name, withID := range map[string]bool{"with ids": true, "without ids": false} {
 		t.Run(name, func(t *testing.T) {
+			if withID {
+				testkit.Long(t)
+			}
 			t.Parallel()
 			idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
 				return newClusterQueue(t).deadLetterSetup(withID)
 			})
 		})
 	}
+}
+
+func TestRedrive(t *testing.T) {
+	t.Parallel()
+	idemtest.TestRedrive(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] { return newQueue(t).deadLetterSetup(true) })
 }
 
 func (q *queue) deadLetterSetup(withID bool) idemtest.DeadLetterSetup[*Delivery] {

@@ -2,7 +2,6 @@ package idemnats
 
 import (
 	"context"
-	"slices"
 	"testing"
 	"time"
 
@@ -13,20 +12,16 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func idOf(d *Delivery) string { return messageID(d.Msg()) }
 
-func record(ran *adaptertest.List, result error) func(context.Context, *Delivery) error {
+func record(ran *testkit.List, result error) func(context.Context, *Delivery) error {
 	return func(_ context.Context, d *Delivery) error {
 		ran.Add(idOf(d))
 		return result
 	}
-}
-
-func (q *queue) logged(logs *adaptertest.Log, parts ...string) {
-	q.Helper()
-	q.eventually(func() bool { return len(logs.Lines(parts...)) > 0 })
 }
 
 func TestRunKeepsWithinTheConsumersSettings(t *testing.T) {
@@ -50,29 +45,15 @@ func TestRunKeepsWithinTheConsumersSettings(t *testing.T) {
 			if q.info().Config.PriorityPolicy != q.config.PriorityPolicy {
 				t.Skip("priority groups need NATS 2.11")
 			}
-			var ran adaptertest.List
-			var logs adaptertest.Log
+			var ran testkit.List
+			var logs testkit.Log
 			q.publishAll(adaptertest.IDs(50))
 			q.runOn(connect(t), &Receiver{Handle: record(&ran, nil), Logger: logs.Logger()}, 16)
 			q.settled()
 			require.ElementsMatch(t, adaptertest.IDs(50), ran.Items())
-			require.Empty(t, logs.Lines("WARN"))
+			require.Empty(t, logs.Lines("WARN", "status 4"), "no request is refused")
 		})
 	}
-}
-
-func TestRunFetchesWithinMaxUnsettled(t *testing.T) {
-	t.Parallel()
-	q := newQueue(t)
-	q.publishAll(adaptertest.IDs(50))
-	var ran adaptertest.List
-	q.run(&Receiver{Handle: record(&ran, errHandler), MaxUnsettled: 6})
-	q.eventually(func() bool {
-		runs := ran.Items()
-		sixth := slices.Index(runs, "5")
-		return sixth >= 0 && slices.Contains(runs[sixth+1:], "5") // it has been retried
-	})
-	require.Equal(t, 6, q.info().NumAckPending)
 }
 
 func TestAMessageThatLooksLikeAStatusIsHandled(t *testing.T) {
@@ -82,17 +63,18 @@ func TestAMessageThatLooksLikeAStatusIsHandled(t *testing.T) {
 	for _, status := range statuses {
 		q.publishMsg(nats.Header{"Status": {status}, jetstream.MsgIDHeader: {status}}, nil)
 	}
-	var ran adaptertest.List
+	var ran testkit.List
 	q.run(&Receiver{Handle: record(&ran, nil)})
 	q.settled()
 	require.ElementsMatch(t, statuses, ran.Items())
 }
 
 func TestRunNoticesADeletedConsumerWhileItsWorkersAreBusy(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	q := newQueue(t)
 	q.publish("a")
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
 	r := &Receiver{Drain: time.Millisecond, Handle: func(ctx context.Context, _ *Delivery) error {
 		assert.NoError(t, q.stream.DeleteConsumer(ctx, consumerName))
@@ -103,29 +85,31 @@ func TestRunNoticesADeletedConsumerWhileItsWorkersAreBusy(t *testing.T) {
 }
 
 func TestASlowHandlerKeepsAnEphemeralConsumerAlive(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	const threshold = shortWait
 	q := newQueue(t, func(c *jetstream.ConsumerConfig) {
 		c.Name, c.Durable, c.InactiveThreshold = consumerName, "", threshold
 	})
 	q.publishAll([]string{"slow", "next"})
-	var ran adaptertest.List
+	var ran testkit.List
 	q.runOn(q.js, &Receiver{Handle: func(_ context.Context, d *Delivery) error {
 		if ran.Add(idOf(d)) == 1 {
 			time.Sleep(pastShortWait) // the work outlasts the threshold
 		}
 		return nil
 	}}, 1)
-	q.eventually(func() bool { return len(ran.Items()) == 2 })
+	testkit.Eventually(q, "both messages run", func() bool { return len(ran.Items()) == 2 })
 }
 
 func TestRunFollowsAShorterAckWait(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	const ackWait = shortWait + watchInterval // Run notices it only then
 	q := newQueue(t)
 	r := &Receiver{Handle: func(context.Context, *Delivery) error { time.Sleep(ackWait + time.Second); return nil }}
 	q.run(r)
-	q.eventually(func() bool { return r.Status().Consuming })
+	testkit.Eventually(q, "Run consumes", func() bool { return r.Status().Consuming })
 	q.config.AckWait = ackWait
 	q.configure(q.config)
 	q.publish("a")
@@ -134,6 +118,7 @@ func TestRunFollowsAShorterAckWait(t *testing.T) {
 }
 
 func TestFetchedMessagesAreExtended(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	q := newQueue(t, withAckWait(shortWait))
 	q.publish("a")
@@ -153,64 +138,41 @@ func TestALateLastDeliveryRuns(t *testing.T) {
 	q.publish("a")
 	d := q.next(q.source())
 	d.deadline.Expire()
-	var ran adaptertest.List
+	var ran testkit.List
 	require.NoError(t, (&Receiver{Handle: record(&ran, nil)}).Receive(t.Context(), d))
 	require.Equal(t, []string{"a"}, ran.Items())
 }
 
-func TestASilentServerIsReported(t *testing.T) {
+func TestAnExtensionThatASilentServerMissesIsLogged(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	q := newQueue(t, withAckWait(shortWait))
 	proxy, js := q.connectByProxy()
-	var ran adaptertest.List
-	var logs adaptertest.Log
+	var ran testkit.List
+	var logs testkit.Log
 	r := &Receiver{Handle: record(&ran, errHandler), Logger: logs.Logger()}
 	r.Backoff = func(int) time.Duration { return time.Hour } // a retry that finds the message lost cancels the extension
 	q.runOn(js, r, 4)
 	q.publish("a")
-	q.eventually(func() bool { return len(ran.Items()) > 0 })
+	testkit.Eventually(q, "the message runs", func() bool { return len(ran.Items()) > 0 })
 	proxy.Freeze()
-	q.logged(&logs, "WARN", "extending")
-	q.logged(&logs, "WARN", errNoResponse.Error())
+	logs.Await(t, "WARN", "extending")
+	logs.Await(t, "WARN", errNoResponse.Error())
 	require.False(t, r.Status().Consuming)
 	proxy.Restore()
-	q.eventually(func() bool { return r.Status().Consuming })
-}
-
-func TestACleanRestartKeepsTheOrderOfAGroup(t *testing.T) {
-	t.Parallel()
-	q, ids := newQueue(t), adaptertest.IDs(23)
-	q.publishAll(ids[:20])
-	var ran adaptertest.List
-	group := func(*Delivery) string { return "customer" }
-	for _, late := range ids[20:] {
-		ctx, stop := context.WithCancel(t.Context())
-		r := &Receiver{Group: group, Handle: func(_ context.Context, d *Delivery) error {
-			othersAreFetched := func() bool { return d.source.held.Load() >= 10 }
-			assert.Eventually(t, othersAreFetched, patience, time.Millisecond)
-			if ran.Add(idOf(d))%3 == 0 {
-				stop()
-			}
-			return nil
-		}}
-		require.NoError(t, Run(ctx, q.js, q.name, consumerName, r, 16))
-		q.publish(late)
-	}
-	q.run(&Receiver{Group: group, Handle: record(&ran, nil)})
-	q.settled()
-	require.Equal(t, ids, ran.Items())
+	testkit.Eventually(q, "Run consumes again", func() bool { return r.Status().Consuming })
 }
 
 func TestAStopKeepsTheOrderOfRedeliveriesThatItHasNotFetched(t *testing.T) {
 	t.Parallel()
 	q, ids := newQueue(t), adaptertest.IDs(10)
 	q.publishAll(ids)
-	var ran adaptertest.List
+	var ran testkit.List
 	group := func(*Delivery) string { return "customer" }
 	for _, fetched := range []int{10, 3} {
 		ctx, stop := context.WithCancel(t.Context())
 		r := &Receiver{Group: group, MaxUnsettled: fetched, Handle: func(_ context.Context, d *Delivery) error {
-			assert.Eventually(t, func() bool { return d.source.held.Load() >= int64(fetched) }, patience, time.Millisecond)
+			assert.Eventually(t, func() bool { return d.source.held.Load() >= int64(fetched) }, testkit.Patience, time.Millisecond)
 			ran.Add(idOf(d))
 			stop()
 			return nil
@@ -225,8 +187,8 @@ func TestAStopKeepsTheOrderOfRedeliveriesThatItHasNotFetched(t *testing.T) {
 func TestTheOutcomePostponeIsWarnedOf(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t)
-	var logs adaptertest.Log
-	q.run(&Receiver{Handle: record(new(adaptertest.List), idem.WithOutcome(nil, idem.Postpone)), Logger: logs.Logger()})
+	var logs testkit.Log
+	q.run(&Receiver{Handle: record(new(testkit.List), idem.WithOutcome(nil, idem.Postpone)), Logger: logs.Logger()})
 	q.publish("a")
 	q.settled()
 	require.Len(t, logs.Lines("WARN", "Delivery.Postpone", "id=a"), 1)
@@ -260,34 +222,35 @@ func TestNewDeliveryShowsWhatTheHandlerDid(t *testing.T) {
 }
 
 func TestAPausedConsumerIsNotConsuming(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	until := time.Now().Add(time.Hour)
 	q := newQueue(t, func(c *jetstream.ConsumerConfig) { c.PauseUntil = &until })
 	if !q.info().Paused {
 		t.Skip("pausing needs NATS 2.11")
 	}
-	var logs adaptertest.Log
-	r := &Receiver{Handle: record(new(adaptertest.List), nil), Logger: logs.Logger()}
+	var logs testkit.Log
+	r := &Receiver{Handle: record(new(testkit.List), nil), Logger: logs.Logger()}
 	q.run(r)
-	q.logged(&logs, "WARN", "is paused")
-	q.eventually(func() bool { return !r.Status().Consuming })
+	logs.Await(t, "WARN", "is paused")
+	testkit.Eventually(q, "the pause shows", func() bool { return !r.Status().Consuming })
 	_, err := q.stream.ResumeConsumer(t.Context(), consumerName)
 	require.NoError(t, err)
-	q.eventually(func() bool { return r.Status().Consuming })
+	testkit.Eventually(q, "Run consumes again", func() bool { return r.Status().Consuming })
 }
 
 func TestAnOutageDoesNotUseUpMaxDeliver(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, withMaxDeliver(2))
 	q.publish("a")
-	var ran adaptertest.List
+	var ran testkit.List
 	r := &Receiver{HoldTimeout: time.Millisecond, Handle: func(_ context.Context, d *Delivery) error {
 		assert.False(t, d.Last())
 		ran.Add(idOf(d))
 		return idem.Transient(errHandler)
 	}}
 	stop := q.run(r, func(s *source) { s.delay = time.Millisecond })
-	q.eventually(func() bool { return len(ran.Items()) >= 3 })
+	testkit.Eventually(q, "the message is retried", func() bool { return len(ran.Items()) >= 3 })
 	require.NoError(t, stop())
 	require.EqualValues(t, 2, q.next(q.source()).meta.NumDelivered, "the message survives a restart during the outage")
 }

@@ -3,8 +3,6 @@ package idemnats
 import (
 	"context"
 	"errors"
-	"log/slog"
-	"slices"
 	"strings"
 	"testing"
 
@@ -12,8 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 
-	"github.com/idem-go/idem"
-	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func (q *queue) deadPrefix() string { return "dead." + q.name }
@@ -107,22 +104,6 @@ func TestAMessageSurvivesManyRedrives(t *testing.T) {
 	}
 }
 
-func TestRedriveEndsAlthoughMessagesFailAgain(t *testing.T) {
-	t.Parallel()
-	q := newQueue(t)
-	dead, option := q.createDeadLetters()
-	guard, err := idem.NewGenerational()
-	require.NoError(t, err)
-	var ran adaptertest.List
-	q.run(&Receiver{Guard: guard, MaxAttempts: 1, Handle: record(&ran, errHandler), Logger: slog.New(slog.DiscardHandler)}, option)
-	ids := adaptertest.IDs(20)
-	q.publishAll(ids)
-	q.eventually(func() bool { return q.length(dead) == len(ids) })
-	q.redrive(len(ids))
-	q.eventually(func() bool { return q.length(dead) == len(ids) })
-	require.ElementsMatch(t, slices.Repeat(ids, 2), ran.Items())
-}
-
 func TestRedriveKeepsWhatIsNotStored(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t)
@@ -136,31 +117,15 @@ func TestRedriveKeepsWhatIsNotStored(t *testing.T) {
 	require.Equal(t, 1, q.length(dead))
 }
 
-func TestOnlyAFailedRejectionIsRepeated(t *testing.T) {
-	t.Parallel()
-	q := newQueue(t)
-	dead, option := q.createDeadLetters()
-	q.updateStream(dead, func(c *jetstream.StreamConfig) { c.MaxMsgSize = 1 })
-	var ran adaptertest.List
-	var logs adaptertest.Log
-	q.run(&Receiver{Handle: record(&ran, idem.WithOutcome(errHandler, idem.Reject)), Logger: logs.Logger()}, option)
-	q.publish("a")
-	q.logged(&logs, "exceeds maximum")
-	q.updateStream(dead, func(c *jetstream.StreamConfig) { c.MaxMsgSize = -1 })
-	q.settled()
-	require.Equal(t, 1, q.length(dead))
-	require.Len(t, ran.Items(), 1)
-}
-
 func TestAStopMakesALastDeliveryADeadLetter(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, withMaxDeliver(1))
 	dead, option := q.createDeadLetters()
-	var ran adaptertest.List
-	var logs adaptertest.Log
+	var ran testkit.List
+	var logs testkit.Log
 	stop := q.run(&Receiver{Handle: record(&ran, errHandler), Logger: logs.Logger()}, option)
 	q.publish("a")
-	q.eventually(func() bool { return len(ran.Items()) > 0 })
+	testkit.Eventually(q, "the message runs", func() bool { return len(ran.Items()) > 0 })
 	require.NoError(t, stop())
 	require.Equal(t, 1, q.length(dead))
 	require.Len(t, logs.Lines("ERROR", "is now a dead letter", "id=a"), 1)
@@ -208,29 +173,13 @@ func (js afterPublish) PublishMsg(ctx context.Context, msg *nats.Msg, opts ...je
 	return js.JetStream.PublishMsg(ctx, msg, opts...)
 }
 
-func TestACancelledRedriveLeavesNoMessageInBothStreams(t *testing.T) {
-	t.Parallel()
-	q := newQueue(t)
-	dead, option := q.createDeadLetters()
-	s := q.source(option)
-	for _, id := range []string{"a", "b"} {
-		q.publish(id)
-		require.NoError(t, q.next(s).Reject(t.Context(), errHandler))
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	moved, err := Redrive(ctx, afterPublish{q.js, cancel}, q.deadPrefix())
-	require.ErrorIs(t, err, context.Canceled)
-	require.Equal(t, 1, moved)
-	require.Equal(t, 1, q.length(dead))
-}
-
 func TestADeadLetterStreamThatEvictsIsWarnedOf(t *testing.T) {
 	t.Parallel()
 	for warnings, discard := range []jetstream.DiscardPolicy{jetstream.DiscardNew, jetstream.DiscardOld} {
 		q := newQueue(t)
 		dead, option := q.createDeadLetters()
 		q.updateStream(dead, func(c *jetstream.StreamConfig) { c.MaxMsgs, c.Discard = 10, discard })
-		var logs adaptertest.Log
+		var logs testkit.Log
 		q.source(option, func(s *source) { s.logger = logs.Logger() })
 		require.Len(t, logs.Lines("WARN", "DiscardNew"), warnings)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemid"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
@@ -22,7 +23,7 @@ func (q *queue) sent() func() string {
 	require.NoError(q, q.js.Conn().Flush())
 	return func() string {
 		q.Helper()
-		msg, err := sub.NextMsg(patience)
+		msg, err := sub.NextMsg(testkit.Patience)
 		require.NoError(q, err)
 		return string(msg.Data)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/stretchr/testify/require"
 )
 
@@ -12,7 +13,7 @@ func RunExample(t *testing.T, consume func(ctx context.Context, url, stream, pre
 	q, result := newQueue(t), make(chan error)
 	ctx, stop := context.WithCancel(t.Context())
 	t.Cleanup(func() { _ = q.js.DeleteStream(context.Background(), q.name+"_DEAD") })
-	go func() { result <- consume(ctx, serverURL(), q.name, q.deadPrefix()) }()
+	go func() { result <- consume(ctx, testkit.NATS.URL(), q.name, q.deadPrefix()) }()
 	q.publish("a")
 	q.settled()
 	stop()

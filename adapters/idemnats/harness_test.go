@@ -3,10 +3,8 @@ package idemnats
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"flag"
-	"os"
 	"testing"
 	"time"
 
@@ -14,11 +12,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
-
-const patience = 30 * time.Second
 
 var errHandler = errors.New("the handler failed")
 
@@ -30,13 +26,11 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func serverURL() string { return cmp.Or(os.Getenv("IDEM_NATS_URL"), nats.DefaultURL) }
-
 func succeed(context.Context, *Delivery) error { return nil }
 
 func connect(t testing.TB, opts ...nats.Option) jetstream.JetStream {
 	t.Helper()
-	return connectTo(t, serverURL(), opts...)
+	return connectTo(t, testkit.NATS.URL(), opts...)
 }
 
 // connectByProxy returns a connection that comes back as soon as the proxy allows.
@@ -48,16 +42,10 @@ func (q *queue) connectByProxy() (*testproxy.Proxy, jetstream.JetStream) {
 
 func connectTo(t testing.TB, url string, opts ...nats.Option) jetstream.JetStream {
 	t.Helper()
-	conn, err := nats.Connect(url, append(opts, nats.Timeout(patience))...)
-	if err != nil {
-		at := "the address in IDEM_NATS_URL"
-		if serverURL() == nats.DefaultURL {
-			at = "127.0.0.1:4222"
-		}
-		servers.Missing(t, "NATS", "IDEM_NATS_URL", at, err)
-	}
+	conn, err := nats.Connect(url, append(opts, nats.Timeout(testkit.Patience))...)
+	testkit.NATS.Require(t, err)
 	t.Cleanup(conn.Close)
-	js, err := jetstream.New(conn)
+	js, err := jetstream.New(conn, jetstream.WithDefaultTimeout(testkit.Patience))
 	require.NoError(t, err)
 	return js
 }
@@ -76,7 +64,7 @@ const consumerName = "billing"
 
 func newQueue(t testing.TB, change ...func(*jetstream.ConsumerConfig)) *queue {
 	t.Helper()
-	return newQueueOn(t, connect(t), "idemnats-"+rand.Text(), change...)
+	return newQueueOn(t, connect(t), testkit.Name(), change...)
 }
 
 func newQueueOn(t testing.TB, js jetstream.JetStream, name string, change ...func(*jetstream.ConsumerConfig)) *queue {
@@ -98,6 +86,13 @@ func newQueueOn(t testing.TB, js jetstream.JetStream, name string, change ...fun
 }
 
 func (q *queue) url() string { return q.js.Conn().ConnectedUrl() }
+
+// withTimeout returns a client on the same connection, for a test that waits for a request to time out.
+func withTimeout(t testing.TB, js jetstream.JetStream, timeout time.Duration) jetstream.JetStream {
+	js, err := jetstream.New(js.Conn(), jetstream.WithDefaultTimeout(timeout))
+	require.NoError(t, err)
+	return js
+}
 
 func withAckWait(d time.Duration) func(*jetstream.ConsumerConfig) {
 	return func(c *jetstream.ConsumerConfig) { c.AckWait = d }
@@ -154,7 +149,7 @@ func (q *queue) sourceOn(js jetstream.JetStream, opts ...Option) *source {
 
 func (q *queue) next(s *source) *Delivery {
 	q.Helper()
-	ctx, cancel := context.WithTimeout(q.Context(), patience)
+	ctx, cancel := context.WithTimeout(q.Context(), testkit.Patience)
 	defer cancel()
 	d, err := s.next(ctx)
 	require.NoError(q, err)
@@ -196,13 +191,8 @@ func (q *queue) settled() {
 	q.Helper()
 	stream, err := q.stream.Info(q.Context()) // the consumer learns of a new message a moment later
 	require.NoError(q, err)
-	q.eventually(func() bool {
+	testkit.Eventually(q, "the consumer has nothing left", func() bool {
 		info := q.info()
 		return info.Delivered.Stream >= stream.State.LastSeq && info.NumPending == 0 && info.NumAckPending == 0
 	})
-}
-
-func (q *queue) eventually(condition func() bool) {
-	q.Helper()
-	require.Eventually(q, condition, patience, 5*time.Millisecond)
 }

@@ -18,8 +18,7 @@ import (
 
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
-	"github.com/idem-go/idem/internal/adapter/adaptertest"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // The permissions that the README lists.
@@ -33,13 +32,7 @@ var (
 
 // startServer starts a server whose users may publish to the given subjects.
 func startServer(t *testing.T, users map[string][]string, settings ...string) (login func(user string) jetstream.JetStream) {
-	program, err := exec.LookPath("nats-server")
-	if err != nil {
-		program, err = exec.LookPath("/usr/sbin/nats-server")
-	}
-	if err != nil {
-		servers.Missing(t, "nats-server", "PATH", "PATH", err)
-	}
+	program := testkit.Program(t, "nats-server")
 	var entries []string
 	for user, subjects := range users {
 		entries = append(entries, fmt.Sprintf(`{user: %s, password: test, permissions: {subscribe: "_INBOX.>", publish: ["%s"]}}`,
@@ -55,10 +48,10 @@ func startServer(t *testing.T, users map[string][]string, settings ...string) (l
 	t.Cleanup(func() { _, _ = server.Process.Kill(), server.Wait() })
 
 	var urls struct{ NATS []string }
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, "the server starts", func() bool {
 		ports, _ := os.ReadFile(filepath.Join(dir, fmt.Sprintf("nats-server_%d.ports", server.Process.Pid)))
 		return json.Unmarshal(ports, &urls) == nil
-	}, patience, 10*time.Millisecond)
+	})
 	return func(user string) jetstream.JetStream {
 		return connectTo(t, urls.NATS[0], nats.UserInfo(user, "test"), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	}
@@ -74,11 +67,12 @@ func TestPermissions(t *testing.T) {
 	})
 	q := newQueueOn(t, login("admin"), "ORDERS")
 	_, option := q.createDeadLetters()
+	limited := withTimeout(t, login("limited"), 5*time.Second) // the server doesn't respond to what it denies
 
 	t.Run("those listed are enough", func(t *testing.T) {
 		t.Parallel()
 		q.publish("a")
-		stop := q.runOn(login("consumer"), &Receiver{Handle: record(new(adaptertest.List), errHandler), MaxAttempts: 1}, 1, option)
+		stop := q.runOn(login("consumer"), &Receiver{Handle: record(new(testkit.List), errHandler), MaxAttempts: 1}, 1, option)
 		q.settled()
 		require.NoError(t, stop())
 		moved, err := Redrive(t.Context(), login("operator"), q.deadPrefix())
@@ -86,22 +80,25 @@ func TestPermissions(t *testing.T) {
 		require.Equal(t, 1, moved)
 	})
 	t.Run("Run names a missing one", func(t *testing.T) {
+		testkit.Slow(t)
 		t.Parallel()
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 		defer cancel()
-		err := Run(ctx, login("limited"), q.name, consumerName, &Receiver{Handle: succeed}, 1, option)
+		err := Run(ctx, limited, q.name, consumerName, &Receiver{Handle: succeed}, 1, option)
 		require.ErrorIs(t, err, nats.ErrPermissionViolation)
 		require.ErrorContains(t, err, "$JS.API.STREAM.NAMES")
 		require.NotContains(t, err.Error(), "invalid option")
 	})
 	t.Run("Redrive names a missing one", func(t *testing.T) {
+		testkit.Slow(t)
 		t.Parallel()
-		_, err := Redrive(t.Context(), login("limited"), q.deadPrefix())
+		_, err := Redrive(t.Context(), limited, q.deadPrefix())
 		require.ErrorIs(t, err, nats.ErrPermissionViolation)
 	})
 	t.Run("Publish names a missing one", func(t *testing.T) {
+		testkit.Slow(t)
 		t.Parallel()
-		err := NewPublisher(login("limited")).Publish(t.Context(), []idemoutbox.Message{{ID: "b", Topic: q.name}})[0]
+		err := NewPublisher(limited).Publish(t.Context(), []idemoutbox.Message{{ID: "b", Topic: q.name}})[0]
 		require.ErrorIs(t, err, nats.ErrPermissionViolation)
 		require.False(t, idemoutbox.IsPermanent(err))
 	})
@@ -120,9 +117,8 @@ func TestOnlyTheFunctionRedrivesToAStreamThatItCannotRead(t *testing.T) {
 	s := q.sourceOn(q.js, option)
 	q.publish("a")
 
-	noInfo, err := jetstream.New(login("noinfo").Conn(), jetstream.WithDefaultTimeout(time.Hour)) // a denial costs no timeout
-	require.NoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	noInfo := withTimeout(t, login("noinfo"), time.Hour) // a denial costs no timeout
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
 	for i, js := range []jetstream.JetStream{notImported{q.js}, login("noget"), noInfo} {
 		require.NoError(t, q.next(s).Reject(ctx, errHandler))

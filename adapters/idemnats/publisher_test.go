@@ -11,7 +11,7 @@ import (
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
-	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestPublisher(t *testing.T) {
@@ -83,7 +83,7 @@ func TestOneIDOnTwoSubjectsIsWarnedOf(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t)
 	q.updateStream(q.stream, func(c *jetstream.StreamConfig) { c.Subjects = []string{q.name + ".*"} })
-	var logs adaptertest.Log
+	var logs testkit.Log
 	p := NewPublisher(q.js).WithLogger(logs.Logger())
 	for _, event := range []string{".paid", ".shipped"} {
 		require.Empty(t, logs.Lines())

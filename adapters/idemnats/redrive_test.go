@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func (q *queue) needTransforms() {
@@ -69,6 +70,7 @@ func TestRedriveThroughASubjectTransform(t *testing.T) {
 	}
 }
 
+// A dead letter stays if a mapping takes its message past the consumer.
 func TestRedriveThroughASubjectMapping(t *testing.T) {
 	t.Parallel()
 	js := startServer(t, map[string][]string{"admin": {">"}}, `mappings {"*.in.>": "$1.in.v2.>"}`)("admin")
@@ -152,8 +154,8 @@ func (q *queue) publishAndForget(id string) {
 		ack, err := q.js.Publish(q.Context(), q.name+".probe", nil, jetstream.WithMsgID("probe"))
 		return err == nil && !ack.Duplicate && q.stream.DeleteMsg(q.Context(), ack.Sequence) == nil
 	}
-	q.eventually(probeIsStored)
-	q.eventually(probeIsStored)
+	testkit.Eventually(q, "a probe is stored", probeIsStored)
+	testkit.Eventually(q, "the probe is forgotten", probeIsStored)
 }
 
 func TestRedriveKeepsNatsMsgIDAfterTheDuplicateWindow(t *testing.T) {
@@ -166,6 +168,7 @@ func TestRedriveKeepsNatsMsgIDAfterTheDuplicateWindow(t *testing.T) {
 	require.Equal(t, nats.Header{jetstream.MsgIDHeader: {"a"}}, redriven.Header)
 }
 
+// The redrive also has to send again what the stream has dropped as a duplicate.
 func TestDerivedMessagesDoNotInheritTheIDOfARedrivenOne(t *testing.T) {
 	t.Parallel()
 	for _, id := range []string{"a", ""} {

@@ -9,62 +9,18 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
 const (
-	// shortWait is an AckWait that a test can wait for. Its extensions are on time even if the machine stalls.
+	// shortWait is an AckWait that a test of the slow tier can wait for.
 	shortWait = 5 * time.Second
 	// pastShortWait is longer than shortWait with one extension.
 	pastShortWait = 3 * shortWait / 2
 )
-
-func TestRunOutlastsAckWait(t *testing.T) {
-	t.Parallel()
-	sameID := WithID(func(jetstream.Msg) string { return "a" })
-	for name, test := range map[string]struct {
-		opts       []Option
-		publish    []string
-		handle     func(run int32) error
-		runs       int32
-		deliveries uint64
-	}{
-		"a message whose handler is slow isn't delivered again": {
-			publish: []string{"a"}, runs: 1, deliveries: 1,
-			handle: func(int32) error { <-time.After(pastShortWait); return nil },
-		},
-		"a message that rests after a failure isn't delivered again": {
-			publish: []string{"a"}, runs: 2, deliveries: 1,
-			handle: func(run int32) error { return map[int32]error{1: errHandler}[run] },
-		},
-		"a held copy isn't delivered again": {
-			opts: []Option{sameID}, publish: []string{"a", "copy"}, runs: 1, deliveries: 2,
-			handle: func(int32) error { <-time.After(pastShortWait); return nil },
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			q := newQueue(t, withAckWait(shortWait))
-			guard, err := idem.NewGenerational()
-			require.NoError(t, err)
-			var runs atomic.Int32
-			q.run(&Receiver{
-				Guard:   guard,
-				Handle:  func(context.Context, *Delivery) error { return test.handle(runs.Add(1)) },
-				Backoff: func(int) time.Duration { return pastShortWait },
-			}, test.opts...)
-			for _, id := range test.publish {
-				q.publish(id)
-			}
-			q.settled()
-			assert.Equal(t, test.runs, runs.Load(), "runs")
-			assert.Equal(t, test.deliveries, q.info().Delivered.Consumer, "deliveries")
-		})
-	}
-}
 
 func TestRunFetchesNoMoreThanItsWorkersCanHandle(t *testing.T) {
 	t.Parallel()
@@ -91,43 +47,20 @@ func TestRunFetchesNoMoreThanItsWorkersCanHandle(t *testing.T) {
 	q.settled()
 }
 
-// The message doesn't have to wait for AckWait, which is 30 seconds.
-func TestRunGivesBackWhatRests(t *testing.T) {
-	t.Parallel()
-	q := newQueue(t)
-	failed, handled := make(chan struct{}, 1), make(chan struct{})
-	stop := q.run(&Receiver{
-		Handle:  func(context.Context, *Delivery) error { failed <- struct{}{}; return errHandler },
-		Backoff: func(int) time.Duration { return time.Hour },
-	})
-	q.publish("a")
-	<-failed
-	require.NoError(t, stop())
-	q.run(&Receiver{Handle: func(context.Context, *Delivery) error { close(handled); return nil }})
-	select {
-	case <-handled:
-	case <-time.After(patience / 2):
-		t.Fatal("the message didn't come again")
-	}
-}
-
-// What comes to a fetch when Run is about to end doesn't have to wait for AckWait either.
+// What comes to a fetch when Run is about to end doesn't have to wait for AckWait.
 func TestRunGivesBackWhatItHasFetched(t *testing.T) {
 	t.Parallel()
-	q := newQueue(t)
+	q := newQueue(t, withAckWait(time.Hour))
 	s := q.source()
 	<-s.idle
 	go s.fetch(s.request(idem.Capacity{Workers: 4, Unsettled: 4}))
 	q.publish("a")
 	require.NoError(t, s.requeueFetched())
-	ctx, cancel := context.WithTimeout(t.Context(), patience/2)
-	defer cancel()
-	d, err := s.next(ctx)
-	require.NoError(t, err)
-	require.NoError(t, d.Ack(t.Context()))
+	require.NoError(t, q.next(s).Ack(t.Context()))
 }
 
 func TestRunEndsWhenItCannotGoOn(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	for name, test := range map[string]struct {
 		breaks func(q *queue, js jetstream.JetStream) error
@@ -175,28 +108,6 @@ func (l *link) cut(t testing.TB, conn *nats.Conn) {
 
 func (l *link) connect(t testing.TB) jetstream.JetStream {
 	return connect(t, nats.SetCustomDialer(l), nats.MaxReconnects(-1), nats.ReconnectWait(10*time.Millisecond))
-}
-
-func TestRunGoesOnAfterAReconnect(t *testing.T) {
-	t.Parallel()
-	q, l, ids := newQueue(t, withAckWait(shortWait)), &link{}, make(chan string, 2)
-	js := l.connect(t)
-	ctx, stop := context.WithCancel(t.Context())
-	result := make(chan error)
-	r := &Receiver{Handle: func(_ context.Context, d *Delivery) error {
-		ids <- d.Header(jetstream.MsgIDHeader)
-		return nil
-	}}
-	go func() { result <- Run(ctx, js, q.name, consumerName, r, 4) }()
-	q.publish("before")
-	require.Equal(t, "before", <-ids)
-	q.settled() // the cut could lose its ack
-	l.cut(t, js.Conn())
-	q.publish("after")
-	l.down.Store(false)
-	require.Equal(t, "after", <-ids)
-	stop()
-	require.NoError(t, <-result)
 }
 
 // Without a connection, the client takes what it is to send, and sends it much later.

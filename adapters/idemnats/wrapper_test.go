@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 
-	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // renamingJS looks for every consumer in one stream.
@@ -28,19 +28,19 @@ func TestAWrapperChoosesTheStream(t *testing.T) {
 	named, chosen := newQueue(t), newQueue(t)
 	named.publish("wrong")
 	chosen.publishMsg(nats.Header{jetstream.MsgIDHeader: {"right"}, "Status": {"404"}}, nil)
-	var ran adaptertest.List
+	var ran testkit.List
 	named.runOn(renamingJS{named.js, chosen.name}, &Receiver{Handle: record(&ran, nil)}, 1)
-	named.eventually(func() bool { return len(ran.Items()) > 0 })
+	testkit.Eventually(named, "a message runs", func() bool { return len(ran.Items()) > 0 })
 	require.Equal(t, []string{"right"}, ran.Items())
 }
 
 // upperJS turns the data of fetched messages to upper case, and records their acks.
 type upperJS struct {
 	jetstream.JetStream
-	acks *adaptertest.List
+	acks *testkit.List
 }
 
-func wrap(js jetstream.JetStream) upperJS { return upperJS{js, new(adaptertest.List)} }
+func wrap(js jetstream.JetStream) upperJS { return upperJS{js, new(testkit.List)} }
 
 func (js upperJS) Consumer(ctx context.Context, stream, name string) (jetstream.Consumer, error) {
 	consumer, err := js.JetStream.Consumer(ctx, stream, name)
@@ -49,7 +49,7 @@ func (js upperJS) Consumer(ctx context.Context, stream, name string) (jetstream.
 
 type upperConsumer struct {
 	jetstream.Consumer
-	acks *adaptertest.List
+	acks *testkit.List
 }
 
 func (c *upperConsumer) Fetch(size int, opts ...jetstream.FetchOpt) (jetstream.MessageBatch, error) {
@@ -76,7 +76,7 @@ func (b upperBatch) Messages() <-chan jetstream.Msg { return b.msgs }
 
 type upperMsg struct {
 	jetstream.Msg
-	acks *adaptertest.List
+	acks *testkit.List
 }
 
 func (m upperMsg) Data() []byte         { return bytes.ToUpper(m.Msg.Data()) }
@@ -98,18 +98,4 @@ func TestAWrapperChangesAndSettlesMessages(t *testing.T) {
 	require.NoError(t, d.Ack(t.Context()))
 	require.Equal(t, []string{"BODY"}, js.acks.Items())
 	q.settled()
-}
-
-func TestASilentServerIsReportedThroughAWrapper(t *testing.T) {
-	t.Parallel()
-	q := newQueue(t)
-	proxy, js := q.connectByProxy()
-	var logs adaptertest.Log
-	r := &Receiver{Handle: record(nil, nil), Logger: logs.Logger()}
-	q.runOn(wrap(js), r, 1)
-	q.eventually(func() bool { return r.Status().Consuming })
-	proxy.Freeze()
-	q.logged(&logs, "WARN", errNoResponse.Error())
-	proxy.Restore()
-	q.eventually(func() bool { return r.Status().Consuming })
 }

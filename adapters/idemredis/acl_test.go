@@ -5,21 +5,19 @@ import (
 	"crypto/rand"
 	"testing"
 
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 )
 
 // asUser returns the client of a new user, who has these ACL rules for the scene's streams.
 func (s *scene) asUser(rules ...string) *redis.Client {
-	opts, err := redis.ParseURL(serverURL())
-	require.NoError(s, err)
+	opts := parseURL(s, testkit.Redis.URL())
 	opts.Username, opts.Password = rand.Text(), rand.Text()
 	rules = append([]string{"on", ">" + opts.Password, "~" + s.stream + "*", "+select"}, rules...)
 	require.NoError(s, s.rdb.ACLSetUser(s.Context(), opts.Username, rules...).Err())
 	s.Cleanup(func() { s.rdb.ACLDelUser(context.Background(), opts.Username) })
-	restricted := redis.NewClient(opts)
-	s.Cleanup(func() { restricted.Close() })
-	return restricted
+	return newClient(s, opts)
 }
 
 func TestConsumingNeedsNoXRANGE(t *testing.T) {

@@ -1,7 +1,6 @@
 package idemredis
 
 import (
-	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -40,32 +39,4 @@ func TestEachUpdateOfABatchHasItsOwnResult(t *testing.T) {
 		require.Equal(t, want, results[i].Err, "update %d", i)
 	}
 	require.Len(t, s.pending(), 2, "the claimed and the extended")
-}
-
-func TestRunReadsWithinMaxUnsettled(t *testing.T) {
-	s := newScene(t)
-	s.publish(adaptertest.IDs(50)...)
-	var all runs
-	r := newReceiver(t, func(_ context.Context, d *Delivery) error { all.add(d); return errHandler })
-	r.MaxUnsettled = 6
-	s.consume(r, s.source(long))
-	s.soon(func() bool { return all.count("5") >= 2 }, "the sixth is retried")
-	require.Len(t, s.pending(), 6)
-}
-
-func TestACleanRestartKeepsTheOrderOfAGroup(t *testing.T) {
-	s, ids := newScene(t), adaptertest.IDs(100)
-	s.publish(ids...)
-	var ran adaptertest.List
-	for range 10 {
-		ctx, stop := context.WithTimeout(t.Context(), patience)
-		r := &Receiver{Group: func(*Delivery) string { return "customer" }, Handle: func(_ context.Context, d *Delivery) error {
-			if ran.Add(d.Header("order"))%10 == 0 {
-				stop()
-			}
-			return nil
-		}}
-		require.NoError(t, s.source(long).run(ctx, r, 16))
-	}
-	require.Equal(t, ids, ran.Items())
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
@@ -11,6 +12,7 @@ import (
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestConsumer(t *testing.T) {
@@ -23,22 +25,37 @@ func TestPoison(t *testing.T) {
 	idemtest.TestPoison(t, newConsumer)
 }
 
+func TestRun(t *testing.T) {
+	t.Parallel()
+	idemtest.TestRun(t, func(t testing.TB) idemtest.Consumer[*Delivery] { return newScene(t).consumer(long) })
+}
+
 // hurried is an Option with which a failed entry comes again soon. It leaves minIdle alone, since a
 // short one would pass whenever the machine stalls.
 func hurried(src *source) { src.failedIdle, src.tick = src.minIdle-short/3, short/10 }
 
+// newConsumer has the default minIdle, after which an entry comes whose response an outage has lost.
 func newConsumer(t testing.TB) idemtest.Consumer[*Delivery] {
-	s := newScene(t)
+	return newScene(t).consumer(30 * time.Second)
+}
+
+func (s *scene) consumer(minIdle time.Duration) idemtest.Consumer[*Delivery] {
 	proxy, remote := s.byProxy()
+	publish := func(_ testing.TB, ids ...string) { s.publish(ids...) }
 	return idemtest.Consumer[*Delivery]{
-		Publish: func(_ testing.TB, ids ...string) { s.publish(ids...) },
+		Publish:        publish,
+		PublishInOrder: publish,
 		Run: func(ctx context.Context, r *Receiver, workers int) error {
-			return Run(ctx, remote.rdb, s.stream, "billing", r, workers, WithID(Field("order")), WithDeadLetterStream(s.dead()), hurried)
+			return Run(ctx, remote.rdb, s.stream, "billing", r, workers, WithID(Field("order")), WithDeadLetterStream(s.dead()),
+				func(src *source) { src.minIdle = minIdle }, hurried)
 		},
-		Remaining:    func(testing.TB) int { return len(s.pending()) },
-		DeadLetters:  func(testing.TB) []string { return s.deadLetters() },
-		Disconnect:   func(testing.TB) func() { proxy.Refuse(); return proxy.Restore },
-		Misconfigure: func(t testing.TB) { require.NoError(t, s.rdb.Del(t.Context(), s.stream).Err()) },
+		ShortenDeadline: func(t testing.TB) time.Duration { testkit.Slow(t); minIdle = roomy; return minIdle },
+		Undelivered:     func(testing.TB) int { return s.length(s.stream) - len(s.pending()) },
+		Freeze:          func(t testing.TB) func() { testkit.Long(t); proxy.Freeze(); return proxy.Restore },
+		Remaining:       func(testing.TB) int { return len(s.pending()) },
+		DeadLetters:     func(testing.TB) []string { return s.deadLetters() },
+		Disconnect:      func(testing.TB) func() { proxy.Refuse(); return proxy.Restore },
+		Misconfigure:    func(t testing.TB) { require.NoError(t, s.rdb.Del(t.Context(), s.stream).Err()) },
 	}
 }
 
@@ -114,6 +131,13 @@ func TestDeadLetters(t *testing.T) {
 	}
 }
 
+func TestRedrive(t *testing.T) {
+	t.Parallel()
+	idemtest.TestRedrive(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
+		return newScene(t).deadLetterSetup([]string{"+@all"})
+	})
+}
+
 // deadLetterSetup lists and redrives as a user with these ACL rules.
 func (s *scene) deadLetterSetup(rules []string) idemtest.DeadLetterSetup[*Delivery] {
 	require.NoError(s, s.rdb.XGroupCreate(s.Context(), s.stream, "shipping", "0").Err())
@@ -148,8 +172,7 @@ func (s *scene) deadLetterSetup(rules []string) idemtest.DeadLetterSetup[*Delive
 		Addr: operator.Options().Addr,
 		Via: func(t testing.TB, addr string) idemdlq.Queue {
 			user := operator.Options()
-			rdb := redis.NewClient(&redis.Options{Addr: addr, Username: user.Username, Password: user.Password, DB: user.DB})
-			t.Cleanup(func() { rdb.Close() })
+			rdb := newClient(t, &redis.Options{Addr: addr, Username: user.Username, Password: user.Password, DB: user.DB})
 			return NewDeadLetters(rdb, s.dead(), s.stream)
 		},
 	}

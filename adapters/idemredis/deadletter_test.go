@@ -3,7 +3,6 @@ package idemredis
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -13,7 +12,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/adapter"
-	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 var errRejected = idem.WithOutcome(errHandler, idem.Reject)
@@ -23,11 +22,6 @@ func (s *scene) redrive(want int) {
 	moved, err := Redrive(s.Context(), s.rdb, s.dead(), s.stream)
 	require.NoError(s, err)
 	require.Equal(s, want, moved)
-}
-
-func (s *scene) logged(logs *adaptertest.Log, parts ...string) {
-	s.Helper()
-	s.soon(func() bool { return len(logs.Lines(parts...)) > 0 }, fmt.Sprint("a log line with ", parts))
 }
 
 func (s *scene) trim() { assert.NoError(s, s.rdb.XTrimMaxLen(s.Context(), s.stream, 0).Err()) }
@@ -49,16 +43,6 @@ func TestFieldsSurviveManyRedrives(t *testing.T) {
 	s.redrive(0)
 }
 
-func TestRedriveEndsAlthoughMessagesFailAgain(t *testing.T) {
-	s, ids := newScene(t), adaptertest.IDs(2*redrivePage+1)
-	s.publish(ids...)
-	s.consume(newReceiver(t, func(context.Context, *Delivery) error { return errRejected }), s.source(long))
-	s.soon(func() bool { return len(s.deadLetters()) == len(ids) }, "all are rejected")
-	s.redrive(len(ids))
-	s.soon(func() bool { return len(s.deadLetters()) == len(ids) }, "all are rejected again")
-	require.ElementsMatch(t, ids, s.deadLetters())
-}
-
 func TestRedriveKeepsWhatIsNotAdded(t *testing.T) {
 	s := newScene(t)
 	s.publish("a")
@@ -70,45 +54,36 @@ func TestRedriveKeepsWhatIsNotAdded(t *testing.T) {
 	require.Equal(t, []string{"a"}, s.deadLetters())
 }
 
-func TestOnlyAFailedRejectionIsRepeated(t *testing.T) {
-	s := newScene(t)
-	s.publish("a")
-	require.NoError(t, s.rdb.Set(t.Context(), s.dead(), "no stream", 0).Err())
-	var all runs
-	var logs adaptertest.Log
-	s.consume(&Receiver{Logger: logs.Logger(), Handle: func(_ context.Context, d *Delivery) error { all.add(d); return errRejected }}, s.source(long))
-	s.logged(&logs, "WRONGTYPE")
-	require.NoError(t, s.rdb.Del(t.Context(), s.dead()).Err())
-	s.soon(func() bool { return len(s.deadLetters()) == 1 }, "the message is rejected")
-	require.Equal(t, 1, all.count("a"))
-}
-
 func TestADeletedEntryIsStillHandled(t *testing.T) {
 	t.Parallel()
 	deleteStream := func(s *scene) { assert.NoError(s, s.rdb.Del(s.Context(), s.stream).Err()) }
 	for name, test := range map[string]struct {
 		remove  func(*scene)
-		minIdle time.Duration
+		extends bool
 		failure error
 	}{
-		"an extension finds it trimmed": {(*scene).trim, roomy, errHandler},
-		"a requeue finds it trimmed":    {(*scene).trim, long, idem.WithOutcome(errHandler, idem.Requeue)},
-		"its stream is deleted":         {deleteStream, roomy, errHandler},
+		"an extension finds it trimmed": {(*scene).trim, true, errHandler},
+		"a requeue finds it trimmed":    {(*scene).trim, false, idem.WithOutcome(errHandler, idem.Requeue)},
+		"its stream is deleted":         {deleteStream, true, errHandler},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newScene(t)
 			s.publish("a")
-			var logs adaptertest.Log
-			r := &Receiver{Logger: logs.Logger(), Handle: func(_ context.Context, d *Delivery) error {
+			var logs testkit.Log
+			r := &Receiver{Logger: logs.Logger(), Handle: func(ctx context.Context, d *Delivery) error {
 				if d.Last() {
 					return nil
 				}
 				test.remove(s)
+				if test.extends {
+					d.keepUntil(time.Now().Add(long / 2)) // so that it is due
+					d.Extend(ctx)
+				}
 				return test.failure
 			}}
-			stop := s.consume(r, s.source(test.minIdle))
-			s.soon(func() bool { return !r.Status().LastSuccess.IsZero() }, "the message is handled")
+			stop := s.consume(r, s.source(long))
+			testkit.Eventually(s, "the message is handled", func() bool { return !r.Status().LastSuccess.IsZero() })
 			stop()
 			require.Len(t, logs.Lines("WARN", "kept in memory"), 1)
 			require.Empty(t, logs.Lines("ERROR"))
@@ -120,14 +95,14 @@ func TestAStopDoesNotLoseADeletedEntrySilently(t *testing.T) {
 	for text, dead := range map[string][]string{"is now a dead letter": {"a"}, "is lost": nil} {
 		s := newScene(t)
 		entryID := s.add("order", "a")
-		var logs adaptertest.Log
+		var logs testkit.Log
 		r := &Receiver{Logger: logs.Logger(), Handle: func(context.Context, *Delivery) error { return errHandler }}
 		src := s.source(long)
 		if dead == nil {
 			src.deadLetters = ""
 		}
 		stop := s.consume(r, src)
-		s.soon(func() bool { return r.Status().BackingOff == 1 }, "the message fails")
+		testkit.Eventually(s, "the message fails", func() bool { return r.Status().BackingOff == 1 })
 		s.trim()
 		stop()
 		require.Equal(t, dead, s.deadLetters())

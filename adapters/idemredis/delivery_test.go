@@ -1,7 +1,9 @@
 package idemredis
 
 import (
+	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -9,6 +11,7 @@ import (
 )
 
 func TestDelivery(t *testing.T) {
+	t.Parallel()
 	for name, dead := range map[string]bool{"with dead letters": true, "without dead letters": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -16,12 +19,21 @@ func TestDelivery(t *testing.T) {
 				s := newScene(t)
 				src := s.source(long)
 				hurried(src)
+				var delivered []*Delivery
 				b := idemtest.Broker[*Delivery]{
 					Publish: func(_ testing.TB, id string) { s.publish(id) },
-					Next:    src.next,
+					Next: func(ctx context.Context) (*Delivery, error) {
+						d, err := src.next(ctx)
+						if err == nil {
+							delivered = append(delivered, d)
+						}
+						return d, err
+					},
 					TakeBack: func(testing.TB) {
 						s.claimElsewhere()
-						src.extender.SetTimeout(short) // as if minIdle were about to pass
+						for _, d := range delivered {
+							d.keepUntil(time.Now()) // as if minIdle had passed
+						}
 					},
 				}
 				if dead {

@@ -1,13 +1,10 @@
 package idemredis
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"flag"
 	"log/slog"
-	"os"
 	"sync"
 	"testing"
 	"time"
@@ -16,15 +13,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
 const (
-	patience = 20 * time.Second
-	short    = 300 * time.Millisecond // a minIdle that a test can wait for
-	roomy    = 5 * time.Second        // one whose extensions are on time even if the machine stalls
-	long     = time.Hour              // one that doesn't pass
+	short = 300 * time.Millisecond // a minIdle that a test can wait for
+	roomy = 5 * time.Second        // one for the slow tier, whose extensions are on time
+	long  = time.Hour              // one that doesn't pass
 )
 
 var errHandler = errors.New("no such order")
@@ -37,27 +33,29 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func serverURL() string { return cmp.Or(os.Getenv("IDEM_REDIS_URL"), "redis://127.0.0.1:6379/0") }
-
 // byProxy returns the same stream behind a proxy.
 func (s *scene) byProxy() (*testproxy.Proxy, *scene) {
-	proxy, url := testproxy.ForURL(s, serverURL())
+	proxy, url := testproxy.ForURL(s, testkit.Redis.URL())
+	return proxy, &scene{s.TB, newClient(s, parseURL(s, url)), s.stream}
+}
+
+func parseURL(t testing.TB, url string) *redis.Options {
 	opts, err := redis.ParseURL(url)
-	require.NoError(s, err)
+	require.NoError(t, err)
+	return opts
+}
+
+func newClient(t testing.TB, opts *redis.Options) *redis.Client {
+	opts.ReadTimeout = testkit.Patience // after a timeout the client would repeat its writes
 	rdb := redis.NewClient(opts)
-	s.Cleanup(func() { rdb.Close() })
-	return proxy, &scene{s.TB, rdb, s.stream}
+	t.Cleanup(func() { rdb.Close() })
+	return rdb
 }
 
 func connect(t testing.TB) *redis.Client {
 	t.Helper()
-	opts, err := redis.ParseURL(serverURL())
-	require.NoError(t, err)
-	rdb := redis.NewClient(opts)
-	t.Cleanup(func() { rdb.Close() })
-	if err := rdb.Ping(t.Context()).Err(); err != nil {
-		servers.Missing(t, "Redis", "IDEM_REDIS_URL", opts.Addr, err)
-	}
+	rdb := newClient(t, parseURL(t, testkit.Redis.URL()))
+	testkit.Redis.Require(t, rdb.Ping(t.Context()).Err())
 	return rdb
 }
 
@@ -71,7 +69,7 @@ type scene struct {
 func newScene(t testing.TB) *scene { return newSceneOn(t, connect(t)) }
 
 func newSceneOn(t testing.TB, rdb redis.UniversalClient) *scene {
-	s := &scene{t, rdb, "idemredis:" + rand.Text()[:12]}
+	s := &scene{t, rdb, testkit.Name()}
 	require.NoError(t, rdb.XGroupCreateMkStream(t.Context(), s.stream, "billing", "0").Err())
 	t.Cleanup(func() { rdb.Del(context.Background(), s.stream, s.dead()) })
 	return s
@@ -109,7 +107,7 @@ func (d *Delivery) keepUntil(t time.Time) {
 // next returns the next delivery, which must be of this message.
 func (s *scene) next(src *source, id string) *Delivery {
 	s.Helper()
-	ctx, cancel := context.WithTimeout(s.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.Context(), testkit.Patience)
 	defer cancel()
 	d, err := src.next(ctx)
 	require.NoError(s, err)
@@ -140,15 +138,6 @@ func (s *scene) claimElsewhere() {
 	s.Helper()
 	for _, p := range s.pending() {
 		require.NoError(s, s.rdb.Do(s.Context(), "XCLAIM", s.stream, "billing", "another", 0, p.ID, "IDLE", long.Milliseconds()).Err())
-	}
-}
-
-func (s *scene) soon(condition func() bool, text string) {
-	s.Helper()
-	for start := time.Now(); !condition(); time.Sleep(time.Millisecond) {
-		if time.Since(start) > patience {
-			s.Fatal("it doesn't happen: ", text)
-		}
 	}
 }
 
@@ -206,10 +195,10 @@ func RunExample(t *testing.T, consume func(context.Context, redis.UniversalClien
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- consume(ctx, s.rdb, s.stream) }()
-	s.soon(func() bool {
+	testkit.Eventually(s, "both are acknowledged", func() bool {
 		groups, err := s.rdb.XInfoGroups(t.Context(), s.stream).Result()
 		return err == nil && groups[0].LastDeliveredID == last && groups[0].Pending == 0
-	}, "both are acknowledged")
+	})
 	stop()
 	require.NoError(t, <-done)
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemid"
-	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func (s *scene) idOf(d *Delivery) string {
@@ -40,6 +40,7 @@ func TestEveryFallbackIsTheFirstEntryID(t *testing.T) {
 	}
 }
 
+// A first id is bound to its stream and its fields.
 func TestACopiedFirstIDIsIgnored(t *testing.T) {
 	s := &scene{TB: t}
 	idIn := func(stream, order string) string {
@@ -85,7 +86,7 @@ func TestAnIgnoredOutboxIDIsLoggedOnce(t *testing.T) {
 		{"idem-id", "a", []Option{WithOutboxID()}, 0},
 		{"order", "1-0", nil, 0},
 	} {
-		var logs adaptertest.Log
+		var logs testkit.Log
 		d := NewDelivery("orders", "billing", redis.XMessage{ID: "1-0", Values: map[string]any{test.field: "a"}}, test.opts...)
 		d.source.logger = logs.Logger()
 		for range 2 {

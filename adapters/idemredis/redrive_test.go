@@ -1,7 +1,6 @@
 package idemredis
 
 import (
-	"context"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -61,20 +60,14 @@ func TestAMistypedStreamIsAnError(t *testing.T) {
 	require.NotErrorIs(t, err, ErrNoDeadLetterStream)
 }
 
-func TestAnInterruptedRedriveKeepsTheRest(t *testing.T) {
-	for cause, interrupt := range map[string]func(*scene, context.CancelFunc){
-		"context canceled": func(_ *scene, cancel context.CancelFunc) { cancel() },
-		"doesn't exist":    func(s *scene, _ context.CancelFunc) { s.rdb.Del(s.Context(), s.stream) },
-	} {
-		s := newScene(t)
-		s.addDeadLetters("a", "b")
-		ctx, cancel := context.WithCancel(t.Context())
-		moved, err := NewDeadLetters(s.rdb, s.dead(), s.stream).Redrive(ctx, idemdlq.Filter{}, func(idemdlq.Letter) { interrupt(s, cancel) })
-		cancel()
-		require.ErrorContains(t, err, cause)
-		require.Equal(t, 1, moved)
-		require.Equal(t, []string{"b"}, s.deadLetters())
-	}
+// The script deletes only what it has added.
+func TestARedriveWhoseStreamIsDeletedKeepsTheRest(t *testing.T) {
+	s := newScene(t)
+	s.addDeadLetters("a", "b")
+	moved, err := NewDeadLetters(s.rdb, s.dead(), s.stream).Redrive(t.Context(), idemdlq.Filter{}, func(idemdlq.Letter) { s.rdb.Del(t.Context(), s.stream) })
+	require.ErrorContains(t, err, "doesn't exist")
+	require.Equal(t, 1, moved)
+	require.Equal(t, []string{"b"}, s.deadLetters())
 }
 
 func TestRedriveOfMoreFieldsThanAScriptTakes(t *testing.T) {

@@ -10,62 +10,16 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/adapter"
-	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
-// Each of the three keeps a message for longer than one extension lasts.
-func TestNobodyElseClaimsAMessageWhileIt(t *testing.T) {
-	t.Parallel()
-	for name, prepare := range map[string]func(r *Receiver, src *source){
-		"runs": func(r *Receiver, _ *source) {
-			r.Handle = func(ctx context.Context, _ *Delivery) error { <-ctx.Done(); return nil }
-		},
-		"rests": func(r *Receiver, _ *source) {
-			r.Handle = func(context.Context, *Delivery) error { return errHandler }
-			r.Backoff = func(int) time.Duration { return long }
-		},
-		"is held": func(r *Receiver, src *source) {
-			r.Guard.TryBegin(context.Background(), idem.IDAt("a", src.name()))
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := newScene(t)
-			r, src := newReceiver(t, nil), s.source(roomy)
-			r.Handle = func(context.Context, *Delivery) error { return nil }
-			r.Drain = time.Millisecond
-			prepare(r, src)
-			s.publish("a")
-			s.consume(r, src)
-			s.soon(func() bool { return len(s.pending()) == 1 }, "the message is delivered")
-			s.nothing(s.source(roomy), 3*roomy/2)
-			require.EqualValues(t, 1, s.pending()[0].RetryCount, "it has been delivered once")
-		})
-	}
-}
-
-func TestAFailedMessageThatIsGivenBackComesAfterAWhile(t *testing.T) {
+func TestAFailedMessageThatIsGivenBackWaitsForMinIdle(t *testing.T) {
 	s := newScene(t)
 	s.publish("a")
-	src := s.source(short)
-	d := s.next(src, "a")
-	start := time.Now()
-	require.NoError(t, d.Requeue(t.Context(), errHandler))
-	s.next(src, "a")
-	require.GreaterOrEqual(t, time.Since(start), short*9/10, "Redis times it, by a coarser clock than ours")
-}
-
-// Otherwise each deployment would delay what failed during an outage.
-func TestWhatRestsAtAStopCanBeClaimedAtOnce(t *testing.T) {
-	s := newScene(t)
-	s.publish("a")
-	ran := make(chan struct{}, 1)
-	r := newReceiver(t, func(context.Context, *Delivery) error { ran <- struct{}{}; return errHandler })
-	r.Backoff = func(int) time.Duration { return long }
-	stop := s.consume(r, s.source(long))
-	<-ran
-	stop()
-	s.next(s.source(long), "a")
+	src := s.source(long)
+	require.NoError(t, s.next(src, "a").Requeue(t.Context(), errHandler))
+	require.Less(t, s.pending()[0].Idle, long/2)
+	s.next(s.source(short), "a")
 }
 
 func TestADeadLetterTellsWhy(t *testing.T) {
@@ -94,11 +48,11 @@ func TestADeadLetterThatIsMovedBackRuns(t *testing.T) {
 		return nil
 	})
 	s.consume(r, s.source(long))
-	s.soon(func() bool { return len(s.deadLetters()) == 1 }, "the message is rejected")
+	testkit.Eventually(s, "the message is rejected", func() bool { return len(s.deadLetters()) == 1 })
 	dead, err := s.rdb.XRange(t.Context(), s.dead(), "-", "+").Result()
 	require.NoError(t, err)
 	require.NoError(t, s.rdb.XAdd(t.Context(), &redis.XAddArgs{Stream: s.stream, Values: dead[0].Values}).Err())
-	s.soon(func() bool { return all.count("a") == 2 && len(s.pending()) == 0 }, "the dead letter runs")
+	testkit.Eventually(s, "the dead letter runs", func() bool { return all.count("a") == 2 && len(s.pending()) == 0 })
 }
 
 func TestADeletedEntryKeepsNoOtherAway(t *testing.T) {
@@ -109,7 +63,7 @@ func TestADeletedEntryKeepsNoOtherAway(t *testing.T) {
 	s.next(src, "b")
 	s.claimElsewhere()
 	require.NoError(t, s.rdb.XDel(t.Context(), s.stream, a.msg.ID).Err())
-	var logs adaptertest.Log
+	var logs testkit.Log
 	src = s.source(long)
 	src.logger = logs.Logger()
 	s.next(src, "b")
@@ -186,7 +140,7 @@ func TestTwoGroupsOnOneGuard(t *testing.T) {
 	s.consume(r, billing)
 	s.consume(r, shipping)
 	s.publish("a")
-	s.soon(func() bool { return all.count("a") == 2 }, "both groups handle the message")
+	testkit.Eventually(s, "both groups handle the message", func() bool { return all.count("a") == 2 })
 }
 
 func TestIdentity(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // server is a Redis of the test's own, which keeps its data when it is restarted.
@@ -26,11 +26,8 @@ type server struct {
 }
 
 func newServer(t testing.TB) *server {
-	path, err := exec.LookPath("redis-server")
-	if err != nil {
-		servers.Missing(t, "redis-server", "PATH", "PATH", err)
-	}
-	s := &server{TB: t, port: servers.FreePort(t), dir: t.TempDir(), process: &exec.Cmd{Path: path}}
+	path := testkit.Program(t, "redis-server")
+	s := &server{TB: t, port: testkit.FreePort(t), dir: t.TempDir(), process: &exec.Cmd{Path: path}}
 	t.Cleanup(func() { s.stop() })
 	return s
 }
@@ -51,33 +48,32 @@ func (s *server) stop() {
 
 // scene returns a stream on the server, once that is up.
 func (s *server) scene() *scene {
-	// After a timeout the client would repeat its writes. WAIT and fsync come close to its default.
-	rdb := redis.NewClient(&redis.Options{Addr: "127.0.0.1:" + s.port, ReadTimeout: patience})
-	s.Cleanup(func() { rdb.Close() })
-	sc := &scene{TB: s, rdb: rdb}
-	sc.soon(func() bool { return rdb.Ping(s.Context()).Err() == nil }, "the server starts")
+	rdb := newClient(s, &redis.Options{Addr: "127.0.0.1:" + s.port})
+	testkit.Eventually(s, "the server starts", func() bool { return rdb.Ping(s.Context()).Err() == nil })
 	return newSceneOn(s, rdb)
 }
 
 func TestConsumeSurvivesARestartOfRedis(t *testing.T) {
+	testkit.Slow(t)
 	server := newServer(t)
 	server.start()
 	s := server.scene()
 	var all runs
 	s.consume(newReceiver(t, func(_ context.Context, d *Delivery) error { all.add(d); return nil }), s.source(short))
 	s.publish("a")
-	s.soon(func() bool { return all.count("a") == 1 }, "a message before the restart")
+	testkit.Eventually(s, "a message before the restart", func() bool { return all.count("a") == 1 })
 	server.stop()
 	server.start()
-	s.soon(func() bool { return s.rdb.Ping(t.Context()).Err() == nil }, "the server starts again")
+	testkit.Eventually(s, "the server starts again", func() bool { return s.rdb.Ping(t.Context()).Err() == nil })
 	s.publish("b")
-	s.soon(func() bool { return all.count("b") == 1 && len(s.pending()) == 0 }, "a message after the restart")
+	testkit.Eventually(s, "a message after the restart", func() bool { return all.count("b") == 1 && len(s.pending()) == 0 })
 	require.Equal(t, 1, all.count("a"))
 }
 
 // All connections are cut again and again. Replies get lost, so that entries stay pending
 // which nobody has, and others are handled but not acknowledged.
 func TestCutConnectionsLoseAndRepeatNothing(t *testing.T) {
+	testkit.Slow(t)
 	const messages = 300
 	server := newServer(t)
 	server.start()
@@ -90,7 +86,7 @@ func TestCutConnectionsLoseAndRepeatNothing(t *testing.T) {
 			s.cut()
 		}
 	}
-	s.soon(func() bool { return all.count(fmt.Sprint(messages-1)) > 0 && len(s.pending()) == 0 }, "all are handled")
+	testkit.Eventually(s, "all are handled", func() bool { return all.count(fmt.Sprint(messages-1)) > 0 && len(s.pending()) == 0 })
 	for i := range messages {
 		require.Equal(t, 1, all.count(strconv.Itoa(i)), "runs of %d", i)
 	}
@@ -104,12 +100,12 @@ func (s *scene) cut() {
 // A program that is configured wrongly is told so when it starts.
 func TestTheFirstErrorIsReturnedAndLaterOnesAreNot(t *testing.T) {
 	s := newScene(t)
-	src := s.source(short)
+	src := s.source(long)
 	src.group = "shipping"
 	_, err := src.next(t.Context())
 	require.ErrorContains(t, err, "idemredis: reading "+s.stream+"/shipping: NOGROUP")
 
-	src = s.source(short)
+	src = s.source(long)
 	s.publish("a")
 	s.next(src, "a")
 	require.NoError(t, s.rdb.XGroupDestroy(t.Context(), s.stream, "billing").Err())
@@ -122,14 +118,14 @@ func TestTheFirstErrorIsReturnedAndLaterOnesAreNot(t *testing.T) {
 // newCluster returns a stream on a cluster of two nodes. Its dead letters are on the other node.
 func newCluster(t testing.TB) *scene {
 	const half = 8192 // of the slots
+	testkit.Long(t)   // a cluster takes seconds to form
 	s, ctx := &scene{TB: t}, t.Context()
 	var nodes []*redis.Client
 	for i := range 2 {
-		server, bus := newServer(t), servers.FreePort(t)
+		server, bus := newServer(t), testkit.FreePort(t)
 		server.start("--cluster-enabled", "yes", "--cluster-port", bus, "--appendonly", "no")
-		node := redis.NewClient(&redis.Options{Addr: "127.0.0.1:" + server.port})
-		t.Cleanup(func() { node.Close() })
-		s.soon(func() bool { return node.Ping(ctx).Err() == nil }, "the node starts")
+		node := newClient(t, &redis.Options{Addr: "127.0.0.1:" + server.port})
+		testkit.Eventually(s, "the node starts", func() bool { return node.Ping(ctx).Err() == nil })
 		require.NoError(t, node.ClusterAddSlotsRange(ctx, i*half, (i+1)*half-1).Err())
 		for _, other := range nodes {
 			require.NoError(t, other.Do(ctx, "CLUSTER", "MEET", "127.0.0.1", server.port, bus).Err())
@@ -137,9 +133,9 @@ func newCluster(t testing.TB) *scene {
 		nodes = append(nodes, node)
 	}
 	for _, node := range nodes {
-		s.soon(func() bool { return strings.Contains(node.ClusterInfo(ctx).Val(), "cluster_state:ok") }, "the cluster forms")
+		testkit.Eventually(s, "the cluster forms", func() bool { return strings.Contains(node.ClusterInfo(ctx).Val(), "cluster_state:ok") })
 	}
-	rdb := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[0].Options().Addr}, ReadTimeout: patience})
+	rdb := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[0].Options().Addr}, ReadTimeout: testkit.Patience})
 	t.Cleanup(func() { rdb.Close() })
 	for {
 		s = newSceneOn(t, rdb)
@@ -159,7 +155,7 @@ func TestPublishClaimRejectAndRedriveOnACluster(t *testing.T) {
 	require.NoError(t, errors.Join(NewPublisher(s.rdb).Publish(t.Context(), msgs)...))
 	require.NoError(t, s.next(s.source(long), "0").Requeue(t.Context(), nil))
 	var all runs
-	var handled adaptertest.List
+	var handled testkit.List
 	s.consume(newReceiver(t, func(_ context.Context, d *Delivery) error {
 		if all.add(d) == 1 {
 			return errRejected
@@ -167,9 +163,9 @@ func TestPublishClaimRejectAndRedriveOnACluster(t *testing.T) {
 		handled.Add(d.Header("order"))
 		return nil
 	}), s.source(long))
-	s.soon(func() bool { return len(s.deadLetters()) == len(ids) }, "all are rejected")
+	testkit.Eventually(s, "all are rejected", func() bool { return len(s.deadLetters()) == len(ids) })
 	s.redrive(len(ids))
-	s.soon(func() bool { return len(handled.Items()) >= len(ids) && len(s.pending()) == 0 }, "all are handled")
+	testkit.Eventually(s, "all are handled", func() bool { return len(handled.Items()) >= len(ids) && len(s.pending()) == 0 })
 	require.ElementsMatch(t, ids, handled.Items())
 }
 
@@ -182,42 +178,61 @@ func TestAnAckOutlastsAnOutage(t *testing.T) {
 	proxy.Refuse()
 	acked := make(chan error, 1)
 	go func() { acked <- d.Ack(t.Context()) }()
-	s.soon(func() bool { return proxy.Connections() > 6 }, "more attempts than the client's own")
+	testkit.Eventually(s, "more attempts than the client's own", func() bool { return proxy.Connections() > 6 })
 	proxy.Restore()
 	require.NoError(t, <-acked)
 	require.Empty(t, s.pending())
 }
 
-func TestASilentServerIsReported(t *testing.T) {
+func TestAnExtensionThatASilentServerMissesIsLogged(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	s := newScene(t)
 	s.publish("a")
 	proxy, remote := s.byProxy()
-	var logs adaptertest.Log
+	var logs testkit.Log
 	r := &Receiver{Handle: func(context.Context, *Delivery) error { return errHandler }, Logger: logs.Logger()}
 	r.Backoff = func(int) time.Duration { return long } // a retry that finds the message lost cancels the extension
 	s.consume(r, remote.source(roomy))
-	s.soon(func() bool { return r.Status().BackingOff == 1 }, "the message fails")
+	testkit.Eventually(s, "the message fails", func() bool { return r.Status().BackingOff == 1 })
 	proxy.Freeze()
-	s.logged(&logs, "WARN", "extending")
-	s.logged(&logs, "WARN", "not consuming")
+	logs.Await(t, "WARN", "extending")
+	logs.Await(t, "WARN", "not consuming")
 	require.False(t, r.Status().Consuming)
 	proxy.Restore()
-	s.soon(func() bool { return r.Status().Consuming }, "it recovers")
+	testkit.Eventually(s, "it recovers", func() bool { return r.Status().Consuming })
 }
 
 func TestADeletedGroupIsReportedAtABoundedRate(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
-	var logs adaptertest.Log
+	var logs testkit.Log
 	r := &Receiver{Handle: func(context.Context, *Delivery) error { return nil }, Logger: logs.Logger()}
 	s.consume(r, s.source(long))
-	s.soon(func() bool { return r.Status().Consuming }, "it starts")
+	testkit.Eventually(s, "it starts", func() bool { return r.Status().Consuming })
 	require.NoError(t, s.rdb.Del(t.Context(), s.stream).Err())
-	s.logged(&logs, "WARN")
+	logs.Await(t, "WARN")
 	first := r.Status().LastErrorAt
-	s.soon(func() bool { return r.Status().LastErrorAt.Sub(first) > 200*time.Millisecond }, "more reads fail")
+	testkit.Eventually(s, "more reads fail", func() bool { return r.Status().LastErrorAt.Sub(first) > 200*time.Millisecond })
 	require.False(t, r.Status().Consuming)
 	require.ErrorContains(t, r.Status().LastError, "NOGROUP")
 	require.Len(t, logs.Lines("WARN"), 1)
+}
+
+func TestABusyConsumerNoticesThatItsGroupIsGoneAndBack(t *testing.T) {
+	testkit.Long(t)
+	t.Parallel()
+	s := newScene(t)
+	s.publish("a", "b", "c", "d")
+	r := newReceiver(t, func(context.Context, *Delivery) error {
+		<-t.Context().Done()
+		return nil
+	})
+	s.consume(r, s.source(long))
+	testkit.Eventually(s, "all workers are busy", func() bool { return r.Status().Running == 4 })
+	require.NoError(t, s.rdb.XGroupDestroy(t.Context(), s.stream, "billing").Err())
+	testkit.Eventually(s, "the missing group shows", func() bool { return !r.Status().Consuming })
+	require.ErrorContains(t, r.Status().LastError, "NOGROUP")
+	require.NoError(t, s.rdb.XGroupCreate(t.Context(), s.stream, "billing", "$").Err())
+	testkit.Eventually(s, "the recovery shows", func() bool { return r.Status().Consuming })
 }

@@ -14,10 +14,11 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const (
-	ample = 4 * time.Second       // a timeout of WAIT, below the client's ReadTimeout
+	ample = 4 * time.Second       // a timeout of WAIT, which the server keeps
 	brief = 20 * time.Millisecond // one that is meant to pass
 )
 
@@ -30,7 +31,7 @@ func (s *scene) addReplica(primary *redis.Client) (replica *scene) {
 	host, port, err := net.SplitHostPort(primary.Options().Addr)
 	require.NoError(s, err)
 	require.NoError(s, replica.rdb.Do(s.Context(), "REPLICAOF", host, port).Err())
-	s.soon(func() bool { return strings.Contains(primary.Info(s.Context(), "replication").Val(), "state=online") }, "the replica follows")
+	testkit.Eventually(s, "the replica follows", func() bool { return strings.Contains(primary.Info(s.Context(), "replication").Val(), "state=online") })
 	return replica
 }
 
@@ -51,6 +52,7 @@ func (call beforeAdd) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.
 
 // In a planned failover the old primary takes writes for a while after its replica is promoted.
 func TestWaitConfirmsNothingThatAFailoverLoses(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	server := newServer(t)
 	server.start("--appendonly", "no")

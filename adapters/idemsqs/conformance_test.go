@@ -16,11 +16,12 @@ import (
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/adapter/adaptertest"
 )
 
 var bodyAsID = WithID(func(msg types.Message) string { return *msg.Body })
 
-// hurried is an Option for tests in real time.
+// hurried is an Option with which a stop is quick, and a failed message comes again at once.
 func hurried(s *source) error {
 	s.wait, s.delay = time.Second, 0
 	return nil
@@ -30,7 +31,7 @@ func TestDeliveries(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"orders", "orders.fifo"} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+			adaptertest.Simulate(t)
 			idemtest.TestDelivery(t, func(t testing.TB) idemtest.Broker[*Delivery] { return newQueue(t, name).broker() })
 		})
 	}
@@ -95,6 +96,28 @@ func (s *server) consumer(opts ...Option) idemtest.Consumer[*Delivery] {
 	}
 }
 
+func TestRun(t *testing.T) {
+	for _, suffix := range []string{"", ".fifo"} {
+		t.Run("orders"+suffix, func(t *testing.T) {
+			adaptertest.Simulate(t)
+			idemtest.TestRun(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
+				q, visibility := newQueue(t, "orders"+suffix), 2*time.Minute
+				c := q.server().consumer(func(s *source) error { s.visibility = visibility; return nil })
+				c.ShortenDeadline = func(testing.TB) time.Duration { visibility = 30 * time.Second; return visibility }
+				c.Undelivered = func(testing.TB) int { return len(q.messages) - q.deliveries() }
+				if isFIFO(q.url) {
+					c.PublishInOrder = func(_ testing.TB, ids ...string) {
+						for _, id := range ids {
+							q.server().publish(idemoutbox.Message{ID: id, Key: "ann", Body: []byte(id)})
+						}
+					}
+				}
+				return c
+			})
+		})
+	}
+}
+
 func TestPoison(t *testing.T) {
 	onServers(t, func(t *testing.T, open func(testing.TB) *server) {
 		idemtest.TestPoison(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
@@ -105,13 +128,30 @@ func TestPoison(t *testing.T) {
 }
 
 func TestDeadLetters(t *testing.T) {
+	onServersInRealTime(t, func(t *testing.T, open func(testing.TB) *server) {
+		idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
+			s := open(t)
+			addr, missing := s.addr(), strings.TrimSuffix(s.url, path.Base(s.url))+"no-"+path.Base(s.url)
+			setup := s.deadLetterSetup()
+			setup.Queue, setup.Missing = s.hurriedDeadLetters(addr, s.deadURL, s.url), s.hurriedDeadLetters(addr, missing, s.url)
+			setup.Unwritable = func(testing.TB) idemdlq.Queue { return s.hurriedDeadLetters(addr, s.deadURL, missing) }
+			setup.Addr, setup.Via = addr, func(_ testing.TB, proxyAddr string) idemdlq.Queue {
+				letters := s.hurriedDeadLetters(proxyAddr, s.deadURL, s.url)
+				letters.visibility = time.Second
+				return letters
+			}
+			return setup
+		})
+	})
+}
+
+func TestRedrive(t *testing.T) {
 	onServers(t, func(t *testing.T, open func(testing.TB) *server) {
-		idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] { return open(t).deadLetterSetup() })
+		idemtest.TestRedrive(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] { return open(t).deadLetterSetup() })
 	})
 }
 
 func (s *server) deadLetterSetup() idemtest.DeadLetterSetup[*Delivery] {
-	addr, missing := s.addr(), strings.TrimSuffix(s.url, path.Base(s.url))+"no-"+path.Base(s.url)
 	return idemtest.DeadLetterSetup[*Delivery]{
 		Publish: func(_ testing.TB, body string, headers map[string]string) {
 			s.publish(idemoutbox.Message{ID: body, Key: "ann", Body: []byte(body), Headers: headers})
@@ -119,17 +159,9 @@ func (s *server) deadLetterSetup() idemtest.DeadLetterSetup[*Delivery] {
 		Run: func(ctx context.Context, r *Receiver, workers int) error {
 			return Run(ctx, s.client, s.url, r, workers, WithDeadLetterQueue(s.deadURL), hurried)
 		},
-		Body:       body,
-		Queue:      s.hurriedDeadLetters(addr, s.deadURL, s.url),
-		Count:      func(testing.TB) int { return s.count(s.deadURL) },
-		Unwritable: func(testing.TB) idemdlq.Queue { return s.hurriedDeadLetters(addr, s.deadURL, missing) },
-		Missing:    s.hurriedDeadLetters(addr, missing, s.url),
-		Addr:       addr,
-		Via: func(_ testing.TB, proxyAddr string) idemdlq.Queue {
-			letters := s.hurriedDeadLetters(proxyAddr, s.deadURL, s.url)
-			letters.visibility = time.Second
-			return letters
-		},
+		Body:  body,
+		Queue: NewDeadLetters(s.client, s.deadURL, s.url),
+		Count: func(testing.TB) int { return s.count(s.deadURL) },
 	}
 }
 
@@ -154,8 +186,7 @@ func (withoutDate) Do(r *http.Request) (*http.Response, error) {
 
 func TestPublishHook(t *testing.T) {
 	type entry = types.SendMessageBatchRequestEntry
-	onServers(t, func(t *testing.T, open func(testing.TB) *server) {
-		s := open(t)
+	onEachServer(t, func(t *testing.T, s *server) {
 		idemtest.TestPublishHook(t, func(hook func(context.Context, idemoutbox.Message, *entry) error) idemtest.PublisherSetup {
 			return idemtest.PublisherSetup{Publisher: NewPublisher(s.client).WithHook(hook), Topic: s.url, Receive: s.take, TextOnly: true}
 		}, func(out *entry, name, value string) { out.MessageAttributes[name] = stringAttribute(value) })

@@ -7,10 +7,8 @@ import (
 	"errors"
 	"flag"
 	"log/slog"
-	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,6 +16,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/stretchr/testify/require"
 )
 
@@ -42,7 +41,7 @@ type queue struct {
 	url     string
 	dead    *fakeQueue
 	workers int
-	log     record // the lines at Warn and above
+	log     testkit.Log // the lines at Warn and above
 }
 
 const deadURL = "https://sqs.example/1/dead"
@@ -77,7 +76,7 @@ func (q *queue) source(opts ...Option) *source {
 	q.Helper()
 	s, err := newSource(q.url, opts)
 	require.NoError(q, err)
-	s.connect(q.client(), &Receiver{Logger: q.log.logger()})
+	s.connect(q.client(), &Receiver{Logger: q.log.LoggerAt(slog.LevelWarn)})
 	return s
 }
 
@@ -123,7 +122,7 @@ func (q *queue) deliveries() (n int) {
 
 // run runs r until stop, which returns what Run returns.
 func (q *queue) run(r *Receiver, opts ...Option) (stop func() error) {
-	r.Logger = q.log.logger()
+	r.Logger = q.log.LoggerAt(slog.LevelWarn)
 	ctx, cancel := context.WithCancel(q.Context())
 	result := make(chan error, 1)
 	go func() { result <- Run(ctx, q.client(), q.url, r, q.workers, opts...) }()
@@ -169,39 +168,15 @@ func (q *fakeQueue) bodies() (bodies []string) {
 	return bodies
 }
 
-// record is a list that any goroutine may add to.
-type record struct {
-	mu    sync.Mutex
-	items []string
-}
+// record has the body of each run.
+type record struct{ testkit.List }
 
-func (r *record) add(item string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.items = append(r.items, item)
-}
-
-func (r *record) all() []string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.Clone(r.items)
-}
-
-func (r *record) String() string { return strings.Join(r.all(), "") }
-
-func (r *record) Write(line []byte) (int, error) {
-	r.add(string(line))
-	return len(line), nil
-}
-
-func (r *record) logger() *slog.Logger {
-	return slog.New(slog.NewTextHandler(r, &slog.HandlerOptions{Level: slog.LevelWarn}))
-}
+func (r *record) String() string { return strings.Join(r.Items(), "") }
 
 // handler records the body of each run of handle.
 func (r *record) handler(handle func(context.Context, *Delivery) error) func(context.Context, *Delivery) error {
 	return func(ctx context.Context, d *Delivery) error {
-		r.add(body(d))
+		r.Add(body(d))
 		return handle(ctx, d)
 	}
 }

@@ -26,8 +26,7 @@ func failFirst(err error) func(context.Context, *Delivery) error {
 var requeueFirst = failFirst(idem.WithOutcome(errHandler, idem.Requeue))
 
 func TestARequeuedMessageReachesTheRedrivePolicyWithoutItsGroup(t *testing.T) {
-	onServers(t, func(t *testing.T, open func(testing.TB) *server) {
-		s := open(t)
+	onEachServer(t, func(t *testing.T, s *server) {
 		s.setRedrivePolicy(2)
 		for _, id := range numbers(5) {
 			s.publish(idemoutbox.Message{ID: id, Key: "ann", Body: []byte(id)})
@@ -50,6 +49,7 @@ func TestAFIFOGroupOutlastsAnOutage(t *testing.T) {
 	})
 }
 
+// Then its requeued message reaches the redrive policy, and the rest of the group does not follow it.
 func TestAGroupWaitsUntilThePolicyCanBeRead(t *testing.T) {
 	inBubble(t, "orders.fifo", func(t *testing.T, q *queue) {
 		q.maxReceive = 2

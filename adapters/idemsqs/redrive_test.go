@@ -49,7 +49,7 @@ func TestRedriveEndsIfTheMessagesFailAgain(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, stop())
 			require.Equal(t, 25, moved)
-			require.Len(t, runs.all(), 50)
+			require.Len(t, runs.Items(), 50)
 			require.ElementsMatch(t, numbers(25), q.dead.bodies())
 			require.False(t, slices.ContainsFunc(q.dead.messages, (*fakeMessage).inFlight))
 		})

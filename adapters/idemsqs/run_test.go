@@ -4,7 +4,7 @@ package idemsqs
 
 import (
 	"context"
-	"sync/atomic"
+	"log/slog"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,26 +15,6 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/stretchr/testify/require"
 )
-
-func TestAMessageThatRestsIsNotDeliveredAgain(t *testing.T) {
-	inBubble(t, "orders", func(t *testing.T, q *queue) {
-		var deliveries []int
-		stop := q.run(&Receiver{
-			Backoff: func(int) time.Duration { return 5 * time.Minute },
-			Handle: func(_ context.Context, d *Delivery) error {
-				if deliveries = append(deliveries, d.deliveries()); len(deliveries) == 1 {
-					return errHandler
-				}
-				return nil
-			},
-		})
-		q.publish("a")
-		time.Sleep(10 * time.Minute)
-		require.NoError(t, stop())
-		require.Equal(t, []int{1, 1}, deliveries)
-		require.Empty(t, q.messages)
-	})
-}
 
 func TestAMessageThatKeepsFailingIsVisibleAgainAfter30Seconds(t *testing.T) {
 	inBubble(t, "orders", func(t *testing.T, q *queue) {
@@ -66,7 +46,7 @@ func TestARejectedMessageIsLeftToTheRedrivePolicy(t *testing.T) {
 			return idem.WithOutcome(errHandler, idem.Reject)
 		}})
 		q.publish("a")
-		time.Sleep(3 * time.Hour)
+		time.Sleep(65 * time.Minute)
 		require.NoError(t, stop())
 		require.Empty(t, q.messages)
 		require.Len(t, q.dead.messages, 1)
@@ -114,25 +94,6 @@ func TestADeadLetterHasRoomForTheAttributesOfItsMessage(t *testing.T) {
 	})
 }
 
-func TestMessagesOfAFIFOGroupAreHandledInOrder(t *testing.T) {
-	inBubble(t, "orders.fifo", func(t *testing.T, q *queue) {
-		var handled []string
-		for _, id := range []string{"1", "2", "3"} {
-			q.send(&sqs.SendMessageInput{MessageBody: &id, MessageGroupId: aws.String("customer")})
-		}
-		stop := q.run(&Receiver{Handle: func(_ context.Context, d *Delivery) error {
-			handled = append(handled, body(d))
-			if len(handled) == 1 {
-				return errHandler
-			}
-			return nil
-		}})
-		time.Sleep(time.Minute)
-		require.NoError(t, stop())
-		require.Equal(t, []string{"1", "1", "2", "3"}, handled)
-	})
-}
-
 // There, SQS uses the group to share the queue fairly among tenants.
 func TestAStandardQueueHasNoGroups(t *testing.T) {
 	inBubble(t, "orders", func(t *testing.T, q *queue) {
@@ -170,22 +131,6 @@ func TestRunReceivesNoMoreThanItsWorkersCanHandle(t *testing.T) {
 		time.Sleep(time.Second)
 		require.NoError(t, stop())
 		require.Empty(t, q.messages)
-	})
-}
-
-func TestRunGoesOnAfterAFailure(t *testing.T) {
-	inBubble(t, "orders", func(t *testing.T, q *queue) {
-		var handled atomic.Int32
-		stop := q.run(&Receiver{Handle: func(context.Context, *Delivery) error { handled.Add(1); return nil }})
-		q.publish("a")
-		synctest.Wait()
-		q.sqs.fail("ReceiveMessage")
-		time.Sleep(time.Minute)
-		q.sqs.fail("")
-		q.publish("b")
-		time.Sleep(time.Minute)
-		require.NoError(t, stop())
-		require.Equal(t, int32(2), handled.Load())
 	})
 }
 
@@ -280,7 +225,7 @@ func TestWithDestinationTellsQueuesOfTheSameNameApart(t *testing.T) {
 			q.publish("a", "a")
 			q.runFor(time.Second, &Receiver{Guard: guard, Handle: runs.handler(succeed)}, bodyAsID, WithDestination(region+"/orders"))
 		}
-		require.Equal(t, []string{"a", "a"}, runs.all(), "once in each region")
+		require.Equal(t, []string{"a", "a"}, runs.Items(), "once in each region")
 	})
 }
 
@@ -288,7 +233,7 @@ func TestNewDeliveryNeedsNoSQS(t *testing.T) {
 	msg := types.Message{MessageId: aws.String("a"), MessageAttributes: map[string]types.MessageAttributeValue{"TraceParent": stringAttribute("00")}}
 	for _, want := range []idem.Outcome{idem.Ack, idem.Requeue, idem.Reject} {
 		d := NewDelivery("orders", msg)
-		r := &Receiver{Logger: new(record).logger(), Handle: func(context.Context, *Delivery) error { return idem.WithOutcome(nil, want) }}
+		r := &Receiver{Logger: slog.New(slog.DiscardHandler), Handle: func(context.Context, *Delivery) error { return idem.WithOutcome(nil, want) }}
 		_ = r.Receive(t.Context(), d)
 		require.Equal(t, want, d.Settled())
 		require.False(t, d.Lost())

@@ -5,7 +5,6 @@ package idemsqs
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -25,6 +24,8 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -45,29 +46,46 @@ type server struct {
 	disconnect       func() (reconnect func())
 }
 
-// onServers runs a test for standard and FIFO queues: on the server at IDEM_SQS_URL, which is
-// moto's endpoint, or without one on the fake.
-func onServers(t *testing.T, test func(t *testing.T, open func(testing.TB) *server)) {
+// onServers runs a suite for standard and FIFO queues: on the server at IDEM_SQS_URL, which is
+// moto's endpoint, or without one on the fake, in simulated time.
+func onServers(t *testing.T, suite func(t *testing.T, open func(testing.TB) *server)) {
+	onServersInRealTime(t, func(t *testing.T, open func(testing.TB) *server) {
+		if motoURL == "" {
+			adaptertest.Simulate(t)
+		}
+		suite(t, open)
+	})
+}
+
+// onEachServer is onServers for a test without subtests.
+func onEachServer(t *testing.T, test func(t *testing.T, s *server)) {
+	onServers(t, func(t *testing.T, open func(testing.TB) *server) {
+		adaptertest.Check(t, t, func(t *testing.T) { test(t, open(t)) })
+	})
+}
+
+var motoURL = os.Getenv("IDEM_SQS_URL")
+
+func onServersInRealTime(t *testing.T, suite func(t *testing.T, open func(testing.TB) *server)) {
 	t.Parallel()
 	for kind, suffix := range map[string]string{"standard": "", "FIFO": ".fifo"} {
-		name, open := "fake", func(t testing.TB) *server { return openFake(t, suffix) }
-		if endpoint := os.Getenv("IDEM_SQS_URL"); endpoint != "" {
-			name, open = "moto", func(t testing.TB) *server { return openMoto(t, endpoint, suffix) }
+		name, open := "fake", func(t testing.TB) *server { return newQueue(t, "orders"+suffix).server() }
+		if motoURL != "" {
+			name, open = "moto", func(t testing.TB) *server { return openMoto(t, motoURL, suffix) }
 		}
 		t.Run(kind+" on "+name, func(t *testing.T) {
 			t.Parallel()
-			test(t, open)
+			suite(t, open)
 		})
 	}
 }
 
-func openFake(t testing.TB, suffix string) *server {
-	q := newQueue(t, "orders"+suffix)
+func (q *queue) server() *server {
 	return &server{
-		t: t, url: q.url, deadURL: deadURL + suffix, client: q.client(), admin: q.client(),
+		t: q, url: q.url, deadURL: deadURL + path.Ext(q.url), client: q.client(), admin: q.client(),
 		addr: func() string {
 			listening := httptest.NewServer(q.sqs)
-			t.Cleanup(listening.Close)
+			q.Cleanup(listening.Close)
 			return listening.Listener.Addr().String()
 		},
 		count: func(url string) int {
@@ -111,7 +129,7 @@ func openMoto(t testing.TB, endpoint, suffix string) *server {
 }
 
 func (s *server) createQueue(suffix string) string {
-	in := &sqs.CreateQueueInput{QueueName: aws.String(rand.Text() + suffix)}
+	in := &sqs.CreateQueueInput{QueueName: aws.String(testkit.Name() + suffix)}
 	if isFIFO(suffix) {
 		in.Attributes = map[string]string{"FifoQueue": "true"}
 	}
@@ -181,14 +199,13 @@ func (s *server) drain(r *Receiver, opts ...Option) {
 	defer cancel()
 	result := make(chan error, 1)
 	go func() { result <- Run(ctx, s.client, s.url, r, 8, append(opts, hurried)...) }()
-	require.Eventually(s.t, func() bool { return s.count(s.url) == 0 }, 2*time.Minute, 50*time.Millisecond)
+	testkit.Eventually(s.t, "the queue is empty", func() bool { return s.count(s.url) == 0 })
 	cancel()
 	require.NoError(s.t, <-result)
 }
 
 func TestFromTheOutboxThroughTheDeadLettersToOneRun(t *testing.T) {
-	onServers(t, func(t *testing.T, open func(testing.TB) *server) {
-		s := open(t)
+	onEachServer(t, func(t *testing.T, s *server) {
 		publishAll := func() {
 			for _, id := range numbers(5) {
 				s.publish(idemoutbox.Message{ID: id, Key: "Söhne & Co", Body: []byte(id), Headers: map[string]string{"tenant": "ann"}})
@@ -214,12 +231,12 @@ func TestFromTheOutboxThroughTheDeadLettersToOneRun(t *testing.T) {
 			if body(d) == "1" && d.deliveries() == 1 {
 				return d.Postpone(ctx, time.Second)
 			}
-			handled.add(body(d))
+			handled.Add(body(d))
 			return nil
 		}}, WithOutboxID())
-		require.ElementsMatch(t, numbers(5), handled.all())
+		require.ElementsMatch(t, numbers(5), handled.Items())
 		if isFIFO(s.url) {
-			require.Equal(t, numbers(5), handled.all())
+			require.Equal(t, numbers(5), handled.Items())
 		}
 	})
 }

@@ -5,7 +5,6 @@ package idemsqs
 import (
 	"context"
 	"math"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -42,7 +41,7 @@ func TestNoAckIsLost(t *testing.T) {
 				setUp(q.sqs)
 				q.runFor(5*roundTrip, &Receiver{Handle: succeed})
 				require.Empty(t, q.messages)
-				require.Empty(t, q.log.all())
+				require.Empty(t, q.log.Lines())
 			})
 		})
 	}
@@ -111,7 +110,7 @@ func TestADeniedExtensionAndTheLossAreLogged(t *testing.T) {
 			}
 			return nil
 		}})
-		lines := q.log.all()
+		lines := q.log.Lines()
 		require.Len(t, lines, 2)
 		require.Contains(t, lines[0], "AccessDenied")
 		require.Contains(t, lines[1], "id-1")
@@ -139,7 +138,7 @@ func TestAFIFOGroupWaitsForItsMessage(t *testing.T) {
 				}
 				var runs record
 				q.runFor(4*time.Minute, &Receiver{Handle: runs.handler(func(ctx context.Context, d *Delivery) error {
-					if len(runs.all()) == 2 {
+					if len(runs.Items()) == 2 {
 						return firstRun(ctx, d)
 					}
 					return nil
@@ -149,20 +148,6 @@ func TestAFIFOGroupWaitsForItsMessage(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestARestartKeepsTheOrderOfAFIFOGroup(t *testing.T) {
-	inBubble(t, "orders.fifo", func(t *testing.T, q *queue) {
-		var runs record
-		for bodies := range slices.Chunk(numbers(20), 10) {
-			q.publishGroup("ann", bodies...)
-			q.runFor(2500*time.Millisecond, &Receiver{Handle: runs.handler(func(context.Context, *Delivery) error {
-				time.Sleep(time.Second)
-				return nil
-			})})
-		}
-		require.Equal(t, numbers(6), runs.all())
-	})
 }
 
 func TestAFIFOGroupDoesNotFollowARejectedMessageToTheRedrivePolicy(t *testing.T) {

@@ -1,10 +1,7 @@
 package idemwatermill
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
-	"os"
 	"sync"
 	"testing"
 	"time"
@@ -17,7 +14,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemtest"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // rabbit is a router with a poison queue that consumes a queue of RabbitMQ. Its handler hands
@@ -34,13 +31,11 @@ type rabbit struct {
 }
 
 func newRabbit(t testing.TB) *rabbit {
-	url := cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/")
-	r := &rabbit{TB: t, config: amqp.NewNonDurableQueueConfig(url), queue: "idemwatermill-" + rand.Text(), deliveries: make(chan *Delivery), marks: make(chan struct{}, 1)}
+	url := testkit.RabbitMQ.URL()
+	r := &rabbit{TB: t, config: amqp.NewNonDurableQueueConfig(url), queue: testkit.Name(), deliveries: make(chan *Delivery), marks: make(chan struct{}, 1)}
 	r.config.Queue.Arguments = map[string]any{"x-expires": int64(time.Minute / time.Millisecond)}
 	publisher, err := amqp.NewPublisher(r.config, watermill.NopLogger{})
-	if err != nil {
-		servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", "the address in it", err)
-	}
+	testkit.RabbitMQ.Require(t, err)
 	r.publisher = publisher
 	r.start()
 	t.Cleanup(func() {
@@ -116,6 +111,7 @@ func (r *rabbit) takeBack(t testing.TB) {
 }
 
 func TestDelivery(t *testing.T) {
+	t.Parallel()
 	idemtest.TestDelivery(t, func(t testing.TB) idemtest.Broker[*Delivery] {
 		r := newRabbit(t)
 		return idemtest.Broker[*Delivery]{

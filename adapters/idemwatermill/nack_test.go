@@ -3,11 +3,8 @@
 package idemwatermill
 
 import (
-	"bytes"
 	"context"
-	"log/slog"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestOutputsThatCannotBePublishedBackOffAndCount(t *testing.T) {
@@ -88,8 +86,8 @@ func TestOutputsOutliveTheTimeout(t *testing.T) {
 
 func TestRunReportsTheConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var log bytes.Buffer
-		r, recovery := &Receiver{Logger: slog.New(slog.NewTextHandler(&log, nil))}, time.Now().Add(time.Minute)
+		var log testkit.Log
+		r, recovery := &Receiver{Logger: log.Logger()}, time.Now().Add(time.Minute)
 		once, err := New(r, orderID)
 		require.NoError(t, err)
 		router := message.NewDefaultRouter(nil)
@@ -104,7 +102,7 @@ func TestRunReportsTheConnection(t *testing.T) {
 		require.NoError(t, router.Close())
 		require.NoError(t, <-ended)
 		require.False(t, r.Status().Consuming)
-		require.Equal(t, 2, strings.Count(log.String(), "level=WARN"))
+		require.Len(t, log.Lines("level=WARN"), 2)
 	})
 }
 

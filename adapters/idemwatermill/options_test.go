@@ -16,6 +16,7 @@ import (
 	"github.com/idem-go/idem/idemid"
 )
 
+// A body that can't be parsed fails its message.
 func TestTheIDsOfOtherProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const event = `{"specversion":"1.0","source":"shop","id":"1"}`

@@ -1,11 +1,8 @@
 package idemwatermill
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 
@@ -18,7 +15,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemtest"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 type quorumMarshaler struct{ amqp.DefaultMarshaler }
@@ -42,16 +39,15 @@ type quorumQueue struct {
 }
 
 func newQuorumQueue(t testing.TB) *quorumQueue {
-	url, name := cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/"), "idemwatermill-"+rand.Text()
+	url, name := testkit.RabbitMQ.URL(), testkit.Name()
 	q := &quorumQueue{name: name, dead: name + ".dead", config: amqp.NewDurableQueueConfig(url)}
 	q.config.Marshaler, q.config.Publish.ConfirmDelivery = quorumMarshaler{}, true
 	q.config.Queue.Arguments = amqp091.Table{
 		"x-queue-type": "quorum", "x-delivery-limit": deliveryLimit, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": q.dead,
 	}
 	var err error
-	if q.publisher, err = amqp.NewPublisher(q.config, watermill.NopLogger{}); err != nil {
-		servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", "the address in it", err)
-	}
+	q.publisher, err = amqp.NewPublisher(q.config, watermill.NopLogger{})
+	testkit.RabbitMQ.Require(t, err)
 	t.Cleanup(func() { _ = q.publisher.Close() })
 	q.channel, err = q.publisher.Connection().Channel()
 	require.NoError(t, err)
@@ -84,6 +80,7 @@ func (q *quorumQueue) deadLetters(t testing.TB) []string {
 }
 
 func TestConsumerOnAQuorumQueue(t *testing.T) {
+	t.Parallel()
 	idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
 		q := newQuorumQueue(t)
 		guard, err := idem.NewGenerational()
@@ -103,6 +100,7 @@ func TestConsumerOnAQuorumQueue(t *testing.T) {
 }
 
 func TestPoisonOnAQuorumQueue(t *testing.T) {
+	t.Parallel()
 	idemtest.TestPoison(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
 		if strings.HasSuffix(t.Name(), "its_group") {
 			t.Skip("the middleware has no groups")
