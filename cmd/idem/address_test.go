@@ -31,6 +31,7 @@ func TestParseAddress(t *testing.T) {
 	}
 }
 
+// There is no default host, a parameter needs a value, and a password with a slash isn't taken for a path.
 var malformed = []string{
 	"", "sqlite:", "postgres://", "postgres:///db", "redis://:hunter2@", "redis://a,,b", "redis://:6379", "redis://h:0", "redis://h:65536",
 	"postgres://u:hunter2/db", "postgres://u:hunter/2@h/db", "postgres://u:hunter?2@h/db", "postgres://u:hunter%2@h/db",
@@ -39,7 +40,8 @@ var malformed = []string{
 	"sqs://eu-west-1?endpoint=", "postgres://h/db?host=", "sqlite:shop.db?_pragma=busy_timeout(5000)",
 }
 
-// FuzzParseAddress checks that an accepted URL names its server, and that its password is hidden.
+// FuzzParseAddress checks that an accepted URL names its server, and that its password is hidden,
+// also in its decoded form.
 func FuzzParseAddress(f *testing.F) {
 	for _, text := range append(malformed, "sqlite:x", "kafka://u:p%2F@a:1,[::1]/x?a=b&c=d", "redis://:\"\n@h") {
 		f.Add(text)

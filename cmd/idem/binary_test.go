@@ -2,9 +2,10 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -13,18 +14,22 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/creack/pty"
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
-// patience bounds each wait, on a starved machine too.
-const patience = 3 * time.Minute
+// asCommand is the variable that makes the test binary act as the command.
+const asCommand = "IDEM_TEST_AS_COMMAND"
 
 var binaryDir string
 
 func TestMain(m *testing.M) {
+	if os.Getenv(asCommand) != "" {
+		main()
+	}
 	var err error
 	if binaryDir, err = os.MkdirTemp("", "idem-binary"); err != nil {
 		panic(err)
@@ -33,7 +38,12 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
+// With -short the test binary stands in, which saves linking. The real one starts much sooner than a
+// test binary with the race detector.
 var buildBinary = sync.OnceValues(func() (string, error) {
+	if testing.Short() {
+		return os.Executable()
+	}
 	binary := filepath.Join(binaryDir, "idem")
 	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", binary, ".").CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%w: %s", err, out)
@@ -51,14 +61,20 @@ func (s shell) command(t *testing.T, args ...string) *exec.Cmd {
 	t.Helper()
 	binary, err := buildBinary()
 	require.NoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.ByTier(testkit.Patience, 3*testkit.Patience, 10*testkit.Patience))
 	t.Cleanup(cancel)
 	cmd := exec.CommandContext(ctx, binary, append(args, s.args...)...)
 	cmd.Dir = t.TempDir()
 	cmd.Env = append([]string{
+		asCommand + "=1", "GOCOVERDIR=" + coverDir(t),
 		"HOME=" + cmd.Dir, "AWS_EC2_METADATA_DISABLED=true", "AWS_ACCESS_KEY_ID=made-up", "AWS_SECRET_ACCESS_KEY=made-up",
 	}, s.env...)
 	return cmd
+}
+
+// coverDir returns the folder from which go test -cover collects the counts.
+func coverDir(t *testing.T) string {
+	return cmp.Or(flag.Lookup("test.gocoverdir").Value.String(), t.TempDir())
 }
 
 type output struct{ stdout, stderr string }
@@ -139,8 +155,6 @@ func (term *terminal) wait() (screen string, code int) {
 }
 
 const ctrlC = "\x03"
-
-func uniqueName() string { return "cli_" + strings.ToLower(rand.Text()[:16]) }
 
 // hostile would clear a terminal, begin a new line and column, and turn the writing direction.
 const hostile = "a\x1b[2J\nb\tc\u009b\x7f\u202e"

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"os"
 	"strconv"
@@ -21,7 +20,7 @@ import (
 
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/adapters/idemredis"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // queues are a queue and its dead-letter queue, with a shell that is set up for their broker.
@@ -50,19 +49,16 @@ func eachBroker(t *testing.T, test func(*testing.T, *queues)) {
 		"rabbitmq": newRabbitMQ, "jetstream": newJetStream, "sqs": newSQS, "redis": newRedisStreams,
 		"kafka": newKafka,
 	} {
-		t.Run(name, func(t *testing.T) { test(t, open(t)) })
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, open(t))
+		})
 	}
-}
-
-func amqpURL() string {
-	return cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/")
 }
 
 func dialRabbitMQ(t *testing.T) (*amqp.Connection, *amqp.Channel) {
-	conn, err := amqp.Dial(amqpURL())
-	if err != nil {
-		servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", mustParseURL(t, amqpURL()).Host, err)
-	}
+	conn, err := amqp.Dial(testkit.RabbitMQ.URL())
+	testkit.RabbitMQ.Require(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	channel, err := conn.Channel()
 	require.NoError(t, err)
@@ -78,7 +74,7 @@ func publishConfirmed(t *testing.T, channel *amqp.Channel, queue string, msg amq
 
 func newRabbitMQ(t *testing.T) *queues {
 	conn, channel := dialRabbitMQ(t)
-	name := uniqueName()
+	name := testkit.Name()
 	require.NoError(t, idemamqp.DeclareQueue(conn, name))
 	t.Cleanup(func() {
 		_, _ = channel.QueueDelete(name, false, false, false)
@@ -91,7 +87,7 @@ func newRabbitMQ(t *testing.T) *queues {
 		return channel.QueueDeclarePassive(name, true, false, false, false, nil)
 	}
 	return &queues{
-		shell: brokerShell(amqpURL()), dead: name + ".dead", origin: name, to: []string{"--to", name},
+		shell: brokerShell(testkit.RabbitMQ.URL()), dead: name + ".dead", origin: name, to: []string{"--to", name},
 		reject: func(id, cause, body string) {
 			headers := amqp.Table{"idem-origin": name, "idem-error": cause}
 			publishConfirmed(t, channel, name+".dead", amqp.Publishing{MessageId: id, Headers: headers, Body: []byte(body)})
@@ -138,13 +134,11 @@ func newKafka(t *testing.T) *queues {
 }
 
 func newJetStream(t *testing.T) *queues {
-	url := cmp.Or(os.Getenv("IDEM_NATS_URL"), "nats://127.0.0.1:4222")
-	conn, err := nats.Connect(url, nats.Timeout(patience))
-	if err != nil {
-		servers.Missing(t, "NATS", "IDEM_NATS_URL", mustParseURL(t, url).Host, err)
-	}
+	url := testkit.NATS.URL()
+	conn, err := nats.Connect(url, nats.Timeout(testkit.Patience))
+	testkit.NATS.Require(t, err)
 	t.Cleanup(conn.Close)
-	js, err := jetstream.New(conn, jetstream.WithDefaultTimeout(patience))
+	js, err := jetstream.New(conn, jetstream.WithDefaultTimeout(testkit.Patience))
 	require.NoError(t, err)
 	create := func(name string) jetstream.Stream {
 		stream, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: name, Subjects: []string{name + ".>"}})
@@ -152,7 +146,7 @@ func newJetStream(t *testing.T) *queues {
 		t.Cleanup(func() { _ = js.DeleteStream(context.Background(), name) })
 		return stream
 	}
-	name, dead := uniqueName(), uniqueName()
+	name, dead := testkit.Name(), testkit.Name()
 	stream, _ := create(name), create(dead)
 	_, err = stream.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "billing"})
 	require.NoError(t, err)
@@ -195,7 +189,7 @@ func newSQS(t *testing.T) *queues {
 		})
 		return created.QueueUrl
 	}
-	name := uniqueName()
+	name := testkit.Name()
 	url, deadURL := create(name), create(name+"-dead")
 	return &queues{
 		shell: brokerShell("sqs://eu-west-1?endpoint=" + endpoint), dead: name + "-dead", origin: name, to: []string{"--to", *url},
@@ -223,28 +217,24 @@ func newSQS(t *testing.T) *queues {
 	}
 }
 
-func redisURL() string { return cmp.Or(os.Getenv("IDEM_REDIS_URL"), "redis://127.0.0.1:6379/0") }
-
 func dialRedis(t *testing.T) *redis.Client {
-	options, err := redis.ParseURL(redisURL())
+	options, err := redis.ParseURL(testkit.Redis.URL())
 	require.NoError(t, err)
-	options.ReadTimeout = patience
+	options.ReadTimeout = testkit.Patience
 	client := redis.NewClient(options)
 	t.Cleanup(func() { _ = client.Close() })
-	if err := client.Ping(t.Context()).Err(); err != nil {
-		servers.Missing(t, "Redis", "IDEM_REDIS_URL", options.Addr, err)
-	}
+	testkit.Redis.Require(t, client.Ping(t.Context()).Err())
 	return client
 }
 
 func newRedisStreams(t *testing.T) *queues {
-	client, name := dialRedis(t), uniqueName()
+	client, name := dialRedis(t), testkit.Name()
 	for _, stream := range []string{name, name + ":dead"} {
 		require.NoError(t, client.XGroupCreateMkStream(t.Context(), stream, "billing", "0").Err())
 		t.Cleanup(func() { client.Del(context.Background(), stream) })
 	}
 	return &queues{
-		shell: brokerShell(redisURL()), dead: name + ":dead", origin: name, to: []string{"--to", name},
+		shell: brokerShell(testkit.Redis.URL()), dead: name + ":dead", origin: name, to: []string{"--to", name},
 		reject: func(id, cause, body string) {
 			fields := letterHeaders(id, name+"/billing@17-0", cause)
 			fields[idemredis.BodyField] = body

@@ -7,10 +7,11 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func (q *queues) list(flags ...string) []string {
@@ -23,7 +24,7 @@ func (q *queues) redrive(flags ...string) []string {
 
 func (q *queues) awaitCount(t *testing.T, want int) {
 	t.Helper()
-	require.Eventually(t, func() bool { return q.count() == want }, patience, 10*time.Millisecond)
+	testkit.Eventually(t, "the queue is to have "+counted(want, "message"), func() bool { return q.count() == want })
 }
 
 func TestDeadLettersAreListedAndRedriven(t *testing.T) {
@@ -97,7 +98,7 @@ func TestARedriveTakesNoSubstituteForWhatItHasShown(t *testing.T) {
 
 func TestAMistypedQueueIsAnErrorAndNotCreated(t *testing.T) {
 	eachBroker(t, func(t *testing.T, q *queues) {
-		typo := uniqueName()
+		typo := testkit.Name()
 		require.Contains(t, q.run(t, exitFailed, "dlq", "list", typo).stderr, typo)
 		require.Contains(t, q.run(t, exitFailed, append([]string{"dlq", "redrive", typo, "--yes"}, q.to...)...).stderr, typo)
 		if !strings.HasSuffix(t.Name(), "/jetstream") { // it has no --to
@@ -127,7 +128,7 @@ func TestAQueueThatCantBeListedCanBeRedriven(t *testing.T) {
 	t.Parallel()
 	q := newRabbitMQ(t)
 	_, channel := dialRabbitMQ(t)
-	q.dead = uniqueName()
+	q.dead = testkit.Name()
 	_, err := channel.QueueDeclare(q.dead, true, false, false, false, amqp.Table{"x-max-length": 10})
 	require.NoError(t, err)
 	defer channel.QueueDelete(q.dead, false, false, false)
@@ -142,6 +143,7 @@ func TestAQueueThatCantBeListedCanBeRedriven(t *testing.T) {
 }
 
 func TestAnInterruptedRedriveLosesNothing(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	const total = 3 * progressStep
 	q := newRedisStreams(t)
@@ -196,7 +198,7 @@ func TestAClosedPipeEndsAListingQuietly(t *testing.T) {
 
 func TestAClosedPipeHidesNoFailure(t *testing.T) {
 	t.Parallel()
-	q, typo := newRedisStreams(t), uniqueName()
+	q, typo := newRedisStreams(t), testkit.Name()
 	var stderr strings.Builder
 	cmd := q.command(t, "dlq", "redrive", q.dead, "--to", typo, "--yes")
 	cmd.Stdout, cmd.Stderr = closedPipe(t), &stderr

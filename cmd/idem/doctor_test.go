@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // requireFindings compares each finding as "part severity kind", and returns their texts.
@@ -80,7 +82,7 @@ const awkwardPassword = "s3/c?r#e%t @:+"
 
 func TestDoctorChecksPermissions(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, d *database) {
-		user := uniqueName()
+		user := testkit.Name()
 		switch d.migrated(t).kind {
 		case "postgres":
 			d.exec(t, "CREATE USER "+user+" PASSWORD '"+awkwardPassword+"'; GRANT USAGE ON SCHEMA "+d.schema+" TO "+user)

@@ -114,6 +114,11 @@ func TestAnErrorIsEscaped(t *testing.T) {
 	requireHarmless(t, shell{}.run(t, exitFailed, "doctor", "--store", "sqlite:"+hostile).stderr)
 }
 
+func TestVersion(t *testing.T) {
+	t.Parallel()
+	require.Regexp(t, `^idem version \S+\n$`, shell{}.run(t, 0, "--version").stdout)
+}
+
 func TestCompletion(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"bash", "zsh", "fish", "powershell"} {

@@ -7,12 +7,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore/redisstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func requireUsableStore(t *testing.T, url string, server *redis.Client) {
@@ -25,18 +25,17 @@ func requireUsableStore(t *testing.T, url string, server *redis.Client) {
 func TestRedisCluster(t *testing.T) {
 	t.Parallel()
 	addr := startServer(t, "redis-server", "Ready to accept connections", func(port string) []string {
-		_, bus := freeAddr(t)
 		return []string{
 			"--bind", "127.0.0.1", "--port", port, "--save", "",
-			"--cluster-enabled", "yes", "--cluster-port", bus, "--cluster-announce-ip", "127.0.0.1",
+			"--cluster-enabled", "yes", "--cluster-port", testkit.FreePort(t), "--cluster-announce-ip", "127.0.0.1",
 		}
 	})
-	node := redis.NewClient(&redis.Options{Addr: addr, ReadTimeout: patience})
+	node := redis.NewClient(&redis.Options{Addr: addr, ReadTimeout: testkit.Patience})
 	defer node.Close()
 	require.NoError(t, node.ClusterAddSlotsRange(t.Context(), 0, 16383).Err())
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, "the cluster is to form", func() bool {
 		return strings.Contains(node.ClusterInfo(t.Context()).Val(), "cluster_state:ok")
-	}, patience, 20*time.Millisecond)
+	})
 	requireUsableStore(t, "redis://"+addr+"?cluster=true", node)
 }
 

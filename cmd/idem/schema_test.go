@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestMigrate(t *testing.T) {
@@ -57,7 +59,7 @@ func TestAMistypedFileIsNotCreated(t *testing.T) {
 func TestAMistypedSchemaIsNotCreated(t *testing.T) {
 	t.Parallel()
 	for _, open := range []func(*testing.T) *database{newPostgres, newMySQL} {
-		d, typo := open(t), uniqueName()
+		d, typo := open(t), testkit.Name()
 		sh := shell{env: d.env, args: []string{"--schema", typo}}
 		for _, args := range [][]string{{"migrate"}, {"outbox", "stats"}, ofBilling("show", "m")} {
 			require.Contains(t, sh.run(t, exitFailed, args...).stderr, typo)

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"database/sql"
 	"net/url"
@@ -10,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/redis/go-redis/v9"
@@ -19,7 +17,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/redisstore"
 	"github.com/idem-go/idem/idemstore/sqlstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // database is an empty schema of a test's own, with a shell that is set up for it.
@@ -65,34 +63,24 @@ func mustParseURL(t *testing.T, text string) *url.URL {
 	return parsed
 }
 
+// newPostgres leaves the schema out of the URL, so that the command needs --schema.
 func newPostgres(t *testing.T) *database {
-	dsn := cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable")
-	db, err := sql.Open("pgx", dsn)
+	schema, _ := testkit.PostgresSchema(t)
+	db, err := sql.Open("pgx", testkit.Postgres.URL())
 	require.NoError(t, err)
-	d := newDatabase(t, "postgres", dsn, uniqueName(), db)
-	if err := db.PingContext(t.Context()); err != nil {
-		servers.Missing(t, "PostgreSQL", "IDEM_POSTGRES_DSN", mustParseURL(t, dsn).Host, err)
-	}
-	d.args = []string{"--schema", d.schema}
-	d.exec(t, "CREATE SCHEMA "+d.schema)
-	t.Cleanup(func() { d.exec(t, "DROP SCHEMA "+d.schema+" CASCADE") })
+	d := newDatabase(t, "postgres", testkit.Postgres.URL(), schema, db)
+	d.args = []string{"--schema", schema}
 	return d
 }
 
 func newMySQL(t *testing.T) *database {
-	config, err := mysql.ParseDSN(cmp.Or(os.Getenv("IDEM_MYSQL_DSN"), "root@tcp(127.0.0.1:3306)/test"))
+	name, dsn := testkit.MySQLDatabase(t)
+	config, err := mysql.ParseDSN(dsn)
 	require.NoError(t, err)
-	db, err := sql.Open("mysql", config.FormatDSN())
+	db, err := sql.Open("mysql", testkit.MySQL.URL())
 	require.NoError(t, err)
-	name := uniqueName()
 	storeURL := url.URL{Scheme: "mysql", User: url.UserPassword(config.User, config.Passwd), Host: config.Addr, Path: name}
-	d := newDatabase(t, "mysql", storeURL.String(), name, db)
-	if err := db.PingContext(t.Context()); err != nil {
-		servers.Missing(t, "MySQL", "IDEM_MYSQL_DSN", config.Addr, err)
-	}
-	d.exec(t, "CREATE DATABASE "+name)
-	t.Cleanup(func() { d.exec(t, "DROP DATABASE "+name) })
-	return d
+	return newDatabase(t, "mysql", storeURL.String(), name, db)
 }
 
 func newSQLite(t *testing.T) *database {
@@ -122,23 +110,13 @@ func eachStore(t *testing.T, test func(*testing.T, shell, idemstore.Inspector)) 
 	})
 }
 
-func freeAddr(t *testing.T) (addr, port string) {
-	port = servers.FreePort(t)
-	return "127.0.0.1:" + port, port
-}
-
 // startServer runs a program of the test's own on a free port, and returns its address. If another
 // process takes the port first, it tries a new one.
 func startServer(t *testing.T, program, ready string, args func(port string) []string) string {
-	path, err := exec.LookPath(program)
-	if err != nil {
-		if path, err = exec.LookPath("/usr/sbin/" + program); err != nil {
-			servers.Missing(t, program, "PATH", "PATH", err)
-		}
-	}
+	path := testkit.Program(t, program)
 	var log []byte
 	for range 5 {
-		addr, port := freeAddr(t)
+		port := testkit.FreePort(t)
 		cmd := exec.Command(path, args(port)...)
 		cmd.Dir = t.TempDir()
 		out, err := os.Create(filepath.Join(cmd.Dir, "log"))
@@ -148,12 +126,12 @@ func startServer(t *testing.T, program, ready string, args func(port string) []s
 		alive, exited := context.WithCancel(context.Background())
 		go func() { _, _ = cmd.Wait(), out.Close(); exited() }()
 		t.Cleanup(func() { _ = cmd.Process.Kill(); <-alive.Done() })
-		require.Eventually(t, func() bool {
+		testkit.Eventually(t, program+" is to start", func() bool {
 			log, _ = os.ReadFile(out.Name())
 			return bytes.Contains(log, []byte(ready)) || alive.Err() != nil
-		}, patience, 10*time.Millisecond)
+		})
 		if alive.Err() == nil {
-			return addr
+			return "127.0.0.1:" + port
 		}
 	}
 	require.FailNow(t, program+" doesn't start", "%s", log)
@@ -165,7 +143,7 @@ func startRedis(t *testing.T, args ...string) *redis.Client {
 	addr := startServer(t, "redis-server", "Ready to accept connections", func(port string) []string {
 		return append([]string{"--bind", "127.0.0.1", "--port", port, "--save", ""}, args...)
 	})
-	client := redis.NewClient(&redis.Options{Addr: addr, ReadTimeout: patience})
+	client := redis.NewClient(&redis.Options{Addr: addr, ReadTimeout: testkit.Patience})
 	t.Cleanup(func() { _ = client.Close() })
 	return client
 }

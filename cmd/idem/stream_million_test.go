@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// The short soak of CI only goes past the first page of parked messages.
+// A short soak only goes past the first page of parked messages.
 func TestAMillionRowsStreamSoak(t *testing.T) {
 	rows := 1_000_000
 	if length, err := time.ParseDuration(os.Getenv("IDEM_SOAK")); err == nil && length < time.Minute {

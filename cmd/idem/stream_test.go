@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // maxMemory is for a process that has just started too, which takes about half of it.
@@ -70,6 +72,7 @@ func (d *database) fillUnfinished(t *testing.T, count int) {
 
 // The parked messages have 100 MB in all. The soak lists a million rows of each store.
 func TestListingsStream(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	d := newPostgres(t).migrated(t)
 	d.fillParked(t, 5000, 20_000)

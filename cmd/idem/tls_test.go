@@ -19,6 +19,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // certificate is its own authority, and serves for both ends of a connection to 127.0.0.1.
@@ -31,7 +33,7 @@ func newCertificate(t *testing.T) certificate {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
 	template := &x509.Certificate{IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, NotAfter: time.Now().Add(24 * time.Hour)}
-	template.Subject.CommonName = uniqueName()
+	template.Subject.CommonName = testkit.Name()
 	certDER, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	require.NoError(t, err)
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
@@ -78,7 +80,7 @@ func (c certificate) terminateTLS(t *testing.T, server string) (addr string) {
 func TestTLSOnRabbitMQAndRedis(t *testing.T) {
 	t.Parallel()
 	cert := newCertificate(t)
-	for plain, q := range map[string]*queues{amqpURL(): newRabbitMQ(t), redisURL(): newRedisStreams(t)} {
+	for plain, q := range map[string]*queues{testkit.RabbitMQ.URL(): newRabbitMQ(t), testkit.Redis.URL(): newRedisStreams(t)} {
 		q.reject("m1", "no such customer", "{}")
 		secure := mustParseURL(t, plain)
 		secure.Scheme, secure.Host = secure.Scheme+"s", cert.terminateTLS(t, secure.Host)

@@ -2,7 +2,6 @@ package compat
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -18,12 +17,13 @@ import (
 	"github.com/idem-go/idem/adapters/idemnats"
 	"github.com/idem-go/idem/adapters/idemredis"
 	"github.com/idem-go/idem/adapters/idemsqs"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // firstIdentity returns the identity of the first message that run delivers.
 func firstIdentity[D idem.Delivery](t *testing.T, run func(context.Context, *idem.Receiver[D]) error) idem.Identity {
 	t.Helper()
-	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+	ctx, stop := context.WithTimeout(t.Context(), testkit.Patience)
 	defer stop()
 	guard, err := idem.NewGenerational()
 	require.NoError(t, err)
@@ -62,10 +62,10 @@ func TestJetStreamIdentity(t *testing.T) {
 
 // jetStreamIdentity has STREAM and TIME in place of the parts that differ between runs.
 func jetStreamIdentity(t *testing.T, opts ...jetstream.PublishOpt) idem.Identity {
-	js := connectJetStream(t)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	js := connectJetStream(t, testkit.NATS.URL())
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
-	name := "compat-" + rand.Text()
+	name := testkit.Name()
 	stream, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: name, Subjects: []string{name + ".placed"}})
 	require.NoError(t, err)
 	defer func() { _ = js.DeleteStream(ctx, name) }()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // keep is so long that fixtures can be loaded with the expiry times they were written with.
@@ -79,7 +80,7 @@ func checkStore(t *testing.T, store idemstore.Store, writtenAt time.Time) {
 
 // guardRuns reports whether a new shared guard lets the message's handler run.
 func guardRuns(t *testing.T, store idemstore.Store, id idem.Identity) bool {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
 	guard, err := idemstore.NewGuard(store, "billing", idemstore.WithWindow(keep), idemstore.FailClosed())
 	require.NoError(t, err)

@@ -1,21 +1,16 @@
 package compat
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"database/sql"
-	"os"
 	"path/filepath"
 	"regexp"
-	"strings"
 	"testing"
 
-	"github.com/go-sql-driver/mysql"
+	_ "github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/jackc/pgx/v5/stdlib"
-	"github.com/stretchr/testify/assert"
+	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 	_ "modernc.org/sqlite"
 
@@ -24,7 +19,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
 	"github.com/idem-go/idem/idemstore/sqlstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // database is a store on an empty database of one test.
@@ -48,7 +43,10 @@ var databases = map[string]func(*testing.T) database{
 
 func eachDatabase(t *testing.T, test func(t *testing.T, name string, open func(*testing.T) database)) {
 	for name, open := range databases {
-		t.Run(name, func(t *testing.T) { test(t, name, open) })
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, name, open)
+		})
 	}
 }
 
@@ -85,11 +83,14 @@ func (d database) insert(t *testing.T, into string, rows []string) {
 }
 
 func openPgstore(t *testing.T) database {
-	pool, db, schema := newPostgresSchema(t)
+	schema, dsn := testkit.PostgresSchema(t)
+	pool, err := pgxpool.New(context.Background(), dsn)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
 	store := pgstore.New(pool, pgstore.WithSchema(schema), pgstore.WithWindow(keep))
 	outbox := store.Outbox("billing")
 	return database{
-		db: db, schema: pgstore.Schema, literal: postgresLiteral,
+		db: openDB(t, "pgx", dsn), schema: pgstore.Schema, literal: postgresLiteral,
 		store: store, inTx: store.InTx(pgx.TxOptions{}), migrate: store.Migrate,
 		outbox: outbox, outboxSchema: pgstore.OutboxSchema,
 		enqueue: func(m idemoutbox.Message) {
@@ -106,24 +107,17 @@ func openPgstore(t *testing.T) database {
 }
 
 func openPostgres(t *testing.T) database {
-	_, db, _ := newPostgresSchema(t)
-	return openSQLStore(t, db, sqlstore.PostgreSQL, postgresLiteral)
+	_, dsn := testkit.PostgresSchema(t)
+	return openSQLStore(t, openDB(t, "pgx", dsn), sqlstore.PostgreSQL, postgresLiteral)
 }
 
 func openMySQL(t *testing.T) database {
-	config, err := mysql.ParseDSN(cmp.Or(os.Getenv("IDEM_MYSQL_DSN"), "root@tcp(127.0.0.1:3306)/test"))
-	require.NoError(t, err)
-	admin := openDB(t, "mysql", config.FormatDSN())
-	if err := admin.PingContext(t.Context()); err != nil {
-		servers.Missing(t, "MySQL", "IDEM_MYSQL_DSN", config.Addr, err)
-	}
-	config.DBName = uniqueName()
-	createForTest(t, admin, "CREATE DATABASE "+config.DBName, "DROP DATABASE "+config.DBName)
-	return openSQLStore(t, openDB(t, "mysql", config.FormatDSN()), sqlstore.MySQL, mysqlLiteral)
+	_, dsn := testkit.MySQLDatabase(t)
+	return openSQLStore(t, openDB(t, "mysql", dsn), sqlstore.MySQL, mysqlLiteral)
 }
 
 func openSQLite(t *testing.T) database {
-	db := openDB(t, "sqlite", filepath.Join(t.TempDir(), "db")+"?_busy_timeout=10000&_journal_mode=wal")
+	db := openDB(t, "sqlite", filepath.Join(t.TempDir(), "db")+"?_busy_timeout=10000&_journal_mode=wal&_pragma=synchronous(off)")
 	return openSQLStore(t, db, sqlstore.SQLite, sqliteLiteral)
 }
 
@@ -158,36 +152,9 @@ func openSQLStore(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, literal st
 	}
 }
 
-func newPostgresSchema(t *testing.T) (pool *pgxpool.Pool, db *sql.DB, schema string) {
-	config, err := pgxpool.ParseConfig(cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable"))
-	require.NoError(t, err)
-	schema = uniqueName()
-	config.ConnConfig.RuntimeParams["search_path"] = schema
-	pool, err = pgxpool.NewWithConfig(context.Background(), config)
-	require.NoError(t, err)
-	t.Cleanup(pool.Close)
-	if err := pool.Ping(t.Context()); err != nil {
-		servers.Missing(t, "PostgreSQL", "IDEM_POSTGRES_DSN", config.ConnConfig.Host, err)
-	}
-	db = openDB(t, "pgx", stdlib.RegisterConnConfig(config.ConnConfig))
-	createForTest(t, db, "CREATE SCHEMA "+schema, "DROP SCHEMA "+schema+" CASCADE")
-	return pool, db, schema
-}
-
-func uniqueName() string { return "compat_" + strings.ToLower(rand.Text()) }
-
 func openDB(t *testing.T, driver, dsn string) *sql.DB {
 	db, err := sql.Open(driver, dsn)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = db.Close() })
 	return db
-}
-
-func createForTest(t *testing.T, db *sql.DB, create, drop string) {
-	_, err := db.Exec(create)
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		_, err := db.Exec(drop)
-		assert.NoError(t, err)
-	})
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -17,6 +16,7 @@ import (
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/adapters/idemwatermill"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestIDsAndFingerprints(t *testing.T) {
@@ -53,7 +53,7 @@ func TestRabbitMQIdentity(t *testing.T) {
 
 func TestWatermillIdentity(t *testing.T) {
 	requireUnchanged(t, "watermill", func(t *testing.T) idem.Identity {
-		ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+		ctx, stop := context.WithTimeout(t.Context(), testkit.Patience)
 		defer stop()
 		guard, err := idem.NewGenerational()
 		require.NoError(t, err)

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemkafka"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const (
@@ -95,7 +95,7 @@ func startKafka(t *testing.T) (*kfake.Cluster, *kgo.Client) {
 
 // consume joins the group, visits the deliveries up to lastOffset, and commits as it leaves.
 func consume(t *testing.T, cluster *kfake.Cluster, visit func(*idemkafka.Delivery, idem.Identity)) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
 	source, err := idemkafka.New(idemkafka.HeaderID("id"))
 	require.NoError(t, err)

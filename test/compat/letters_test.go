@@ -17,10 +17,15 @@ func TestDeadLettersAreListed(t *testing.T) {
 	t.Parallel()
 	for name, open := range brokers {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			eachFixture(t, "messages-"+name, func(t *testing.T, released messagesDump) {
 				b := open.with(t, dead, released.Outbox.DeadLetter)
+				filter := idemdlq.Filter{Origin: source}
+				if b, ok := b.(rabbitMQ); ok {
+					filter.Origin = b.name
+				}
 				var letters []idemdlq.Letter
-				for letter, err := range deadLetters(b.broker).List(t.Context(), idemdlq.Filter{Origin: b.name}) {
+				for letter, err := range deadLetters(b).List(t.Context(), filter) {
 					require.NoError(t, err)
 					letters = append(letters, letter)
 				}
@@ -37,13 +42,13 @@ func TestDeadLettersAreListed(t *testing.T) {
 func deadLetters(b broker) idemdlq.Queue {
 	switch b := b.(type) {
 	case rabbitMQ:
-		return idemamqp.NewDeadLetters(dialRabbitMQ, dead.of(b.name), "")
+		return idemamqp.NewDeadLetters(dialRabbitMQ, b.rename(dead), "")
 	case kafka:
-		return idemkafka.NewDeadLetters(b.client(), dead.of(b.name), "")
+		return idemkafka.NewDeadLetters(b.client(), dead, "")
 	case jetStream:
-		return idemnats.NewDeadLetters(b.js, dead.of(b.name))
+		return idemnats.NewDeadLetters(b.js, dead)
 	case redisStreams:
-		return idemredis.NewDeadLetters(b.client, dead.of(b.name), "")
+		return idemredis.NewDeadLetters(b.client, dead, "")
 	case sqsQueues:
 		return idemsqs.NewDeadLetters(b.client, *b.urls[dead], "")
 	}

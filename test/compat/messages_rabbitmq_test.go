@@ -1,10 +1,9 @@
 package compat
 
 import (
-	"cmp"
 	"context"
-	"os"
 	"strconv"
+	"strings"
 	"testing"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -12,59 +11,61 @@ import (
 
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/idemoutbox"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
+// rabbitMQ is on a shared server, so its queues have another name in place of QUEUE.
 type rabbitMQ struct {
 	t       *testing.T
 	name    string
 	channel *amqp.Channel
 }
 
+func (b rabbitMQ) rename(text string) string { return strings.ReplaceAll(text, source, b.name) }
+
 func dialRabbitMQ() (*amqp.Connection, error) {
-	return amqp.Dial(cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/"))
+	return amqp.Dial(testkit.RabbitMQ.URL())
 }
 
-func openRabbitMQ(t *testing.T, name string) broker {
+func openRabbitMQ(t *testing.T) broker {
 	conn, err := dialRabbitMQ()
-	if err != nil {
-		servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", "its URL", err)
-	}
+	testkit.RabbitMQ.Require(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	channel, err := conn.Channel()
 	require.NoError(t, err)
 	require.NoError(t, channel.Confirm(false))
-	for _, q := range []queue{source, dead} {
-		_, err := channel.QueueDeclare(q.of(name), true, false, false, false, nil)
+	b := rabbitMQ{t, testkit.Name(), channel}
+	for _, q := range []string{b.rename(source), b.rename(dead)} {
+		_, err := channel.QueueDeclare(q, true, false, false, false, nil)
 		require.NoError(t, err)
-		t.Cleanup(func() { _, _ = channel.QueueDelete(q.of(name), false, false, false) })
-		require.NoError(t, channel.QueueBind(q.of(name), q.of(name), exchangeName, false, nil))
+		t.Cleanup(func() { _, _ = channel.QueueDelete(q, false, false, false) })
+		require.NoError(t, channel.QueueBind(q, q, exchangeName, false, nil))
 	}
-	return rabbitMQ{t, name, channel}
+	return b
 }
 
 // exchangeName isn't the default exchange, which a dead letter wouldn't name.
 const exchangeName = "amq.direct"
 
-func (b rabbitMQ) put(q queue, m wireMessage) {
+func (b rabbitMQ) put(q string, m wireMessage) {
 	msg := amqp.Publishing{MessageId: m.Properties["message_id"], Headers: amqp.Table{}, Body: []byte(m.Body)}
 	for name, value := range m.Headers {
-		msg.Headers[name] = value
+		msg.Headers[name] = b.rename(value)
 	}
-	confirm, err := b.channel.PublishWithDeferredConfirm(exchangeName, q.of(b.name), false, false, msg)
+	confirm, err := b.channel.PublishWithDeferredConfirm(exchangeName, b.rename(q), false, false, msg)
 	require.NoError(b.t, err)
 	require.True(b.t, confirm.Wait())
 }
 
-func (b rabbitMQ) get(q queue) wireMessage {
-	msg, ok, err := b.channel.Get(q.of(b.name), true)
+func (b rabbitMQ) get(q string) wireMessage {
+	msg, ok, err := b.channel.Get(b.rename(q), true)
 	require.NoError(b.t, err)
 	require.True(b.t, ok)
 	m := wireMessage{Headers: map[string]string{}, Body: string(msg.Body)}
 	m.Properties = map[string]string{"message_id": msg.MessageId, "delivery_mode": strconv.Itoa(int(msg.DeliveryMode))}
 	for name, value := range msg.Headers {
 		require.IsType(b.t, "", value, name)
-		m.Headers[name] = value.(string)
+		m.Headers[name] = strings.ReplaceAll(value.(string), b.name, source)
 	}
 	return m
 }
@@ -82,12 +83,12 @@ func (b rabbitMQ) consume(_ bool, result error) delivered {
 		return string(d.Msg().Body)
 	}
 	seen := consumeOne(b.t, result, body, func(ctx context.Context, r *idemamqp.Receiver) error {
-		return idemamqp.Run(ctx, dialRabbitMQ, b.name, r, 1, idemamqp.WithDeadLetterQueue(dead.of(b.name)))
+		return idemamqp.Run(ctx, dialRabbitMQ, b.name, r, 1, idemamqp.WithDeadLetterQueue(b.rename(dead)))
 	})
 	require.Equal(b.t, exchangeName, exchange, "a redriven message keeps its route")
 	return seen
 }
 
 func (b rabbitMQ) redrive() (int, error) {
-	return idemamqp.Redrive(b.t.Context(), dialRabbitMQ, dead.of(b.name), b.name)
+	return idemamqp.Redrive(b.t.Context(), dialRabbitMQ, b.rename(dead), b.name)
 }

@@ -15,26 +15,25 @@ const bodyField = "idem-body"
 
 type redisStreams struct {
 	t      *testing.T
-	name   string
 	client *redis.Client
 }
 
-func openRedisStreams(t *testing.T, name string) broker {
+func openRedisStreams(t *testing.T) broker {
 	client := startRedis(t)
-	require.NoError(t, client.XGroupCreateMkStream(t.Context(), name, group, "0").Err())
-	return redisStreams{t, name, client}
+	require.NoError(t, client.XGroupCreateMkStream(t.Context(), source, group, "0").Err())
+	return redisStreams{t, client}
 }
 
-func (b redisStreams) put(q queue, m wireMessage) {
+func (b redisStreams) put(q string, m wireMessage) {
 	fields := []string{bodyField, m.Body}
 	for name, value := range m.Headers {
 		fields = append(fields, name, value)
 	}
-	require.NoError(b.t, b.client.XAdd(b.t.Context(), &redis.XAddArgs{Stream: q.of(b.name), Values: fields}).Err())
+	require.NoError(b.t, b.client.XAdd(b.t.Context(), &redis.XAddArgs{Stream: q, Values: fields}).Err())
 }
 
-func (b redisStreams) get(q queue) wireMessage {
-	entries, err := b.client.XRange(b.t.Context(), q.of(b.name), "-", "+").Result()
+func (b redisStreams) get(q string) wireMessage {
+	entries, err := b.client.XRange(b.t.Context(), q, "-", "+").Result()
 	require.NoError(b.t, err)
 	require.Len(b.t, entries, 1)
 	m := wireMessage{Headers: map[string]string{}}
@@ -47,20 +46,20 @@ func (b redisStreams) get(q queue) wireMessage {
 }
 
 func (b redisStreams) publisher() (idemoutbox.Publisher, string) {
-	return idemredis.NewPublisher(b.client), b.name
+	return idemredis.NewPublisher(b.client), source
 }
 
 func (b redisStreams) consume(outboxID bool, result error) delivered {
-	opts := []idemredis.Option{idemredis.WithDeadLetterStream(dead.of(b.name))}
+	opts := []idemredis.Option{idemredis.WithDeadLetterStream(dead)}
 	if outboxID {
 		opts = append(opts, idemredis.WithOutboxID())
 	}
 	body := func(d *idemredis.Delivery) string { return d.Header(bodyField) }
 	return consumeOne(b.t, result, body, func(ctx context.Context, r *idemredis.Receiver) error {
-		return idemredis.Run(ctx, b.client, b.name, group, r, 1, opts...)
+		return idemredis.Run(ctx, b.client, source, group, r, 1, opts...)
 	})
 }
 
 func (b redisStreams) redrive() (int, error) {
-	return idemredis.Redrive(b.t.Context(), b.client, dead.of(b.name), b.name)
+	return idemredis.Redrive(b.t.Context(), b.client, dead, source)
 }

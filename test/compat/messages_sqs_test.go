@@ -2,6 +2,9 @@ package compat
 
 import (
 	"context"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
 	"os"
 	"testing"
 
@@ -17,26 +20,34 @@ import (
 type sqsQueues struct {
 	t      *testing.T
 	client *sqs.Client
-	urls   map[queue]*string
+	urls   map[string]*string
+}
+
+// motoAccount sends requests in the name of an account, so that its queues are apart from all others.
+type motoAccount int64
+
+func (a motoAccount) Do(r *http.Request) (*http.Response, error) {
+	r.Header.Set("X-Moto-Account-Id", fmt.Sprint(a))
+	return http.DefaultClient.Do(r)
 }
 
 func newSQSClient(endpoint string) *sqs.Client {
 	return sqs.New(sqs.Options{
-		Region: "eu-central-1", BaseEndpoint: &endpoint,
+		Region: "eu-central-1", BaseEndpoint: &endpoint, HTTPClient: motoAccount(1e11 + rand.Int64N(9e11)),
 		Credentials: aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
 			return aws.Credentials{AccessKeyID: "test", SecretAccessKey: "test"}, nil
 		}),
 	})
 }
 
-func openSQS(t *testing.T, name string) broker {
+func openSQS(t *testing.T) broker {
 	endpoint := os.Getenv("IDEM_SQS_URL")
 	if endpoint == "" {
 		t.Skip("this needs an emulator of SQS: make test-servers SERVERS=moto")
 	}
-	b := sqsQueues{t, newSQSClient(endpoint), make(map[queue]*string)}
-	for _, q := range []queue{source, dead} {
-		out, err := b.client.CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: aws.String(q.of(name))})
+	b := sqsQueues{t, newSQSClient(endpoint), make(map[string]*string)}
+	for _, q := range []string{source, dead} {
+		out, err := b.client.CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: &q})
 		require.NoError(t, err)
 		t.Cleanup(func() {
 			_, _ = b.client.DeleteQueue(context.Background(), &sqs.DeleteQueueInput{QueueUrl: out.QueueUrl})
@@ -46,7 +57,7 @@ func openSQS(t *testing.T, name string) broker {
 	return b
 }
 
-func (b sqsQueues) put(q queue, m wireMessage) {
+func (b sqsQueues) put(q string, m wireMessage) {
 	attributes := make(map[string]types.MessageAttributeValue)
 	for name, value := range m.Headers {
 		attributes[name] = types.MessageAttributeValue{DataType: aws.String("String"), StringValue: &value}
@@ -55,7 +66,7 @@ func (b sqsQueues) put(q queue, m wireMessage) {
 	require.NoError(b.t, err)
 }
 
-func (b sqsQueues) get(q queue) wireMessage {
+func (b sqsQueues) get(q string) wireMessage {
 	out, err := b.client.ReceiveMessage(b.t.Context(), &sqs.ReceiveMessageInput{QueueUrl: b.urls[q], MessageAttributeNames: []string{"All"}, WaitTimeSeconds: 20})
 	require.NoError(b.t, err)
 	require.Len(b.t, out.Messages, 1)

@@ -8,19 +8,19 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // broker is a new queue and its dead-letter queue.
 type broker interface {
 	// These use the broker's client alone. A queue has one message.
-	put(q queue, m wireMessage)
-	get(q queue) wireMessage
+	put(q string, m wireMessage)
+	get(q string) wireMessage
 
 	// These use the adapter.
 	publisher() (p idemoutbox.Publisher, topic string)
@@ -28,12 +28,8 @@ type broker interface {
 	redrive() (int, error)
 }
 
-// queue is the suffix of a queue's name.
-type queue string
-
-const source, dead queue = "", "_dead"
-
-func (q queue) of(name string) string { return name + string(q) }
+// The names are the same in each run, since the checksum in idem-first-id includes them.
+const source, dead = "QUEUE", "QUEUE_dead"
 
 // wireMessage is a message as its broker stores it.
 type wireMessage struct {
@@ -72,7 +68,7 @@ func TestMessages(t *testing.T) {
 	}
 }
 
-type opener func(t *testing.T, name string) broker
+type opener func(t *testing.T) broker
 
 func (open opener) record(t *testing.T) messagesDump {
 	foreign := wireMessage{Headers: map[string]string{"tenant": tenant}, Body: orderBody}
@@ -105,10 +101,21 @@ func (open opener) check(t *testing.T, released messagesDump) {
 		}
 		require.Equal(t, want, got)
 	})
+	if strings.HasSuffix(t.Name(), "/fd62ad8") {
+		return // its redrives gave a message a new id
+	}
+	t.Run("a redriven message has the broker's first id", func(t *testing.T) {
+		require.Equal(t, released.Foreign.Delivered, open.with(t, source, released.Foreign.Redriven).consume(false, nil))
+	})
+	t.Run("a redrive writes what it wrote", func(t *testing.T) {
+		for _, old := range []journey{released.Outbox, released.Foreign} {
+			require.Subset(t, open.redriven(t, old.DeadLetter).get(source).Headers, old.Redriven.Headers)
+		}
+	})
 }
 
 func (open opener) publish(t *testing.T) wireMessage {
-	b := open.empty(t)
+	b := open(t)
 	publisher, topic := b.publisher()
 	m := idemoutbox.Message{ID: "m1", Topic: topic, Key: "c1", Headers: map[string]string{"tenant": tenant}, Body: []byte(orderBody)}
 	require.Equal(t, []error{nil}, publisher.Publish(t.Context(), []idemoutbox.Message{m}))
@@ -130,38 +137,10 @@ func (open opener) redriven(t *testing.T, letter wireMessage) broker {
 	return b
 }
 
-func (open opener) with(t *testing.T, q queue, m wireMessage) anonymous {
-	b := open.empty(t)
+func (open opener) with(t *testing.T, q string, m wireMessage) broker {
+	b := open(t)
 	b.put(q, m)
 	return b
-}
-
-func (open opener) empty(t *testing.T) anonymous {
-	name := uniqueName()
-	return anonymous{open(t, name), name}
-}
-
-// anonymous has QUEUE in place of the queue's name, which differs between runs.
-type anonymous struct {
-	broker
-	name string
-}
-
-func (b anonymous) put(q queue, m wireMessage) { b.broker.put(q, m.replace("QUEUE", b.name)) }
-func (b anonymous) get(q queue) wireMessage    { return b.broker.get(q).replace(b.name, "QUEUE") }
-
-func (b anonymous) consume(outboxID bool, result error) delivered {
-	d := b.broker.consume(outboxID, result)
-	d.ID = strings.ReplaceAll(d.ID, b.name, "QUEUE")
-	return d
-}
-
-func (m wireMessage) replace(from, to string) wireMessage {
-	m.Headers = maps.Clone(m.Headers)
-	for name, value := range m.Headers {
-		m.Headers[name] = strings.ReplaceAll(value, from, to)
-	}
-	return m
 }
 
 type headerDelivery interface {
@@ -171,7 +150,7 @@ type headerDelivery interface {
 
 // consumeOne handles one message. A result other than nil rejects it.
 func consumeOne[D headerDelivery](t *testing.T, result error, body func(D) string, run func(context.Context, *idem.Receiver[D]) error) (seen delivered) {
-	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+	ctx, stop := context.WithTimeout(t.Context(), testkit.Patience)
 	defer stop()
 	handle := func(ctx context.Context, d D) error {
 		defer stop()

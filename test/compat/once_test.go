@@ -28,6 +28,35 @@ func TestOnceAndInboxInSQL(t *testing.T) {
 			d := open(t).load(t, dump)
 			callOnce(t, d.inTx, false)
 			require.False(t, inboxRuns(t, d.inTx))
+			require.False(t, batchInboxRuns(t, d.inTx, "m1"))
+		})
+	})
+}
+
+// A batch leaves the claims of its messages, and one of its own.
+func TestBatchInSQL(t *testing.T) {
+	t.Parallel()
+	eachDatabase(t, func(t *testing.T, name string, open func(*testing.T) database) {
+		withFixture(t, "batch-"+name, func(t *testing.T) tableDump {
+			d := open(t)
+			require.NoError(t, d.migrate(t.Context()))
+			require.True(t, batchInboxRuns(t, d.inTx, "m1"))
+			return d.dump(t)
+		}, func(t *testing.T, dump tableDump) {
+			d := open(t).load(t, dump)
+			// The batch's claim has expired since, so it gets the message's expiry.
+			_, err := d.db.Exec("UPDATE idem_claims SET expires_at = (SELECT latest FROM (SELECT max(expires_at) AS latest FROM idem_claims) c)")
+			require.NoError(t, err)
+			ids := d.texts(t, "SELECT id FROM idem_claims")
+			require.Len(t, ids, 2)
+			for _, id := range ids {
+				rec, found, err := d.store.Lookup(t.Context(), idemstore.ID([]byte(id)))
+				require.NoError(t, err)
+				require.True(t, found && rec.Done, "%x would be listed as unfinished", id)
+			}
+			require.False(t, batchInboxRuns(t, d.inTx, "m1"))
+			require.False(t, inboxRuns(t, d.inTx))
+			require.True(t, batchInboxRuns(t, d.inTx, "m2"))
 		})
 	})
 }
@@ -80,8 +109,21 @@ func inboxRuns(t *testing.T, runner idemstore.Runner) (ran bool) {
 		ran = true
 		return nil
 	})
-	if err := handle(t.Context(), idemamqp.NewDelivery("orders", amqp.Delivery{MessageId: "m1"})); err != nil {
+	deliver(t, handle, "m1")
+	return ran
+}
+
+func batchInboxRuns(t *testing.T, runner idemstore.Runner, id string) (ran bool) {
+	handle := idemstore.BatchInbox(runner, "billing", func(context.Context, []*idemamqp.Delivery) error {
+		ran = true
+		return nil
+	}, idem.BatchOptions{})
+	deliver(t, handle, id)
+	return ran
+}
+
+func deliver(t *testing.T, handle func(context.Context, *idemamqp.Delivery) error, id string) {
+	if err := handle(t.Context(), idemamqp.NewDelivery("orders", amqp.Delivery{MessageId: id})); err != nil {
 		require.ErrorIs(t, err, idem.ErrDuplicate)
 	}
-	return ran
 }

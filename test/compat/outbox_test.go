@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 type outbox interface {
@@ -126,10 +127,10 @@ func (d database) relayUntil(t *testing.T, backlog int64) map[string]string {
 		defer close(published)
 		assert.NoError(t, relay.Run(ctx))
 	}()
-	assert.Eventually(t, func() bool {
+	testkit.Eventually(t, "the relay is to publish", func() bool {
 		stats, err := d.outbox.Stats(t.Context())
 		return err == nil && stats.Backlog <= backlog
-	}, time.Minute, 20*time.Millisecond)
+	})
 	stop()
 
 	numbers := make(map[string]string)

@@ -2,6 +2,7 @@ package compat
 
 import (
 	"encoding/hex"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore/redisstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestRedis(t *testing.T) {
@@ -45,12 +46,8 @@ func checkRedis(t *testing.T, dump map[string]string) {
 
 func loadRedis(t *testing.T, dump map[string]string) *redis.Client {
 	client := startRedis(t)
-	for hexKey, hexValue := range dump {
-		key, err := hex.DecodeString(hexKey)
-		require.NoError(t, err)
-		value, err := hex.DecodeString(hexValue)
-		require.NoError(t, err)
-		require.NoError(t, client.Set(t.Context(), string(key), value, keep).Err())
+	for key, value := range dump {
+		require.NoError(t, client.Set(t.Context(), string(unhex(t, key)), unhex(t, value), keep).Err())
 	}
 	return client
 }
@@ -61,13 +58,18 @@ func startRedis(t *testing.T) *redis.Client {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	socket := filepath.Join(dir, "sock")
-	server := exec.CommandContext(t.Context(), "redis-server", "--port", "0", "--unixsocket", socket, "--dir", dir, "--save", "")
-	if err := server.Start(); err != nil {
-		servers.Missing(t, "redis-server", "PATH", "PATH", err)
-	}
-	t.Cleanup(func() { _ = server.Wait() })
-	client := redis.NewClient(&redis.Options{Network: "unix", Addr: socket, ContextTimeoutEnabled: true})
+	startServer(t, "redis-server", "--port", "0", "--unixsocket", socket, "--dir", dir, "--save", "")
+	client := redis.NewClient(&redis.Options{Network: "unix", Addr: socket, ContextTimeoutEnabled: true, ReadTimeout: testkit.Patience})
 	t.Cleanup(func() { _ = client.Close() })
-	require.Eventually(t, func() bool { return client.Ping(t.Context()).Err() == nil }, time.Minute, 20*time.Millisecond)
+	testkit.Eventually(t, "Redis is to listen", func() bool {
+		conn, err := net.Dial("unix", socket)
+		return err == nil && conn.Close() == nil
+	})
 	return client
+}
+
+func startServer(t *testing.T, program string, args ...string) {
+	server := exec.CommandContext(t.Context(), testkit.Program(t, program), args...)
+	require.NoError(t, server.Start())
+	t.Cleanup(func() { _ = server.Wait() })
 }
