@@ -18,7 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -54,7 +54,7 @@ func portOf(addr string) string {
 }
 
 func startNode(t *testing.T, role string, args ...string) *node {
-	n := &node{t: t, addr: "127.0.0.1:" + servers.FreePort(t)}
+	n := &node{t: t, addr: "127.0.0.1:" + testkit.FreePort(t)}
 	n.proxy = testproxy.New(t, n.addr)
 	dir, err := os.MkdirTemp("", "idem-failover-") // the server's user can't enter a t.TempDir
 	require.NoError(t, err)
@@ -75,7 +75,7 @@ func startNode(t *testing.T, role string, args ...string) *node {
 		_ = n.conn.Close(context.Background())
 	})
 	t.Cleanup(n.crash)
-	await(t, "the "+role+" is up", func() bool {
+	testkit.Eventually(t, "the "+role+" is up", func() bool {
 		n.conn, err = pgx.Connect(t.Context(), urlOf(n.addr))
 		return err == nil
 	})
@@ -104,7 +104,7 @@ func (c *cluster) openPool(size int32) *pgxpool.Pool {
 func (c *cluster) addReplica() {
 	c.wire = testproxy.New(c.t, c.primary.Load().addr)
 	c.replica = startNode(c.t, "replica", portOf(c.wire.Addr()))
-	await(c.t, "the replica streams", func() bool {
+	testkit.Eventually(c.t, "the replica streams", func() bool {
 		return c.replica.number("SELECT count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'") == 1
 	})
 	c.wire.SetLatency(2 * replicationLag)

@@ -22,6 +22,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const (
@@ -61,14 +62,14 @@ func TestSoakFailover(t *testing.T) {
 	}
 
 	// Each order comes again. Those that a failover has lost run now, and the others must not.
-	await(t, "the orders are handled", func() bool { return int(s.settled.Load()) >= orders })
+	testkit.Eventually(t, "the orders are handled", func() bool { return int(s.settled.Load()) >= orders })
 	for order := range orders {
-		await(t, "the duplicates move", func() bool { return int(s.settled.Load()) >= orders+order-maxUnhandled })
+		testkit.Eventually(t, "the duplicates move", func() bool { return int(s.settled.Load()) >= orders+order-maxUnhandled })
 		s.orders.send(order, "")
 	}
-	await(t, "the duplicates are handled", func() bool { return int(s.settled.Load()) >= 2*orders })
+	testkit.Eventually(t, "the duplicates are handled", func() bool { return int(s.settled.Load()) >= 2*orders })
 	survivor := s.primary.Load()
-	await(t, "the outbox is empty", func() bool { return survivor.number("SELECT count(*) FROM idem_outbox") == 0 })
+	testkit.Eventually(t, "the outbox is empty", func() bool { return survivor.number("SELECT count(*) FROM idem_outbox") == 0 })
 	events := s.readEvents()
 	assert.Zero(t, survivor.number("SELECT count(*) FROM (SELECT event_id FROM bills EXCEPT SELECT unnest($1::text[])) e", events), "never published")
 	assert.Zero(t, survivor.number("SELECT count(*) - count(DISTINCT order_id) FROM bills"), "applied twice")
@@ -136,7 +137,7 @@ func (s *shop) failOverDuringPublish() {
 	old := s.primary.Load()
 	s.wire.Freeze()
 	missed := old.number(lastSeq) + missedCommits
-	await(s.t, "the relay is ahead of the replica", func() bool {
+	testkit.Eventually(s.t, "the relay is ahead of the replica", func() bool {
 		return old.number(lastSeq) > missed && old.number("SELECT count(*) FROM idem_outbox WHERE seq <= $1", missed) == 0
 	})
 	resume := make(chan struct{})
@@ -145,7 +146,7 @@ func (s *shop) failOverDuringPublish() {
 	reached := old.number(lastSeq)
 	s.crashPrimary()
 	s.promoteReplica()
-	await(s.t, "the seqs are reused", func() bool { return s.replica.number(lastSeq) > reached+2*workers })
+	testkit.Eventually(s.t, "the seqs are reused", func() bool { return s.replica.number(lastSeq) > reached+2*workers })
 }
 
 // startOrders sends more orders, but no faster than they are handled. stop returns the new total.
@@ -171,7 +172,7 @@ func (s *shop) startOrders(sent int) (stop func() int) {
 
 func (s *shop) awaitCommits(n int64) {
 	goal := s.settled.Load() + n
-	await(s.t, "the service commits", func() bool { return s.settled.Load() >= goal })
+	testkit.Eventually(s.t, "the service commits", func() bool { return s.settled.Load() >= goal })
 }
 
 // readEvents returns the ids of all messages that the broker has confirmed.

@@ -17,6 +17,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -81,17 +82,9 @@ func openPool(ctx context.Context, url string, size int32) (*pgxpool.Pool, error
 	return pgxpool.NewWithConfig(ctx, config)
 }
 
-// A slow order signals slowBegun, and keeps its connection until it receives from slowMayEnd.
-// An endless order keeps it until its context ends.
-var slowBegun, slowMayEnd = make(chan struct{}, workers), make(chan struct{})
-
+// writeBill keeps the connection of an endless order until its context ends.
 func writeBill(ctx context.Context, tx pgstore.DBTX, order []byte) error {
-	switch string(order) {
-	case "slow":
-		slowBegun <- struct{}{}
-		<-slowMayEnd
-		return nil
-	case "endless":
+	if string(order) == "endless" {
 		<-ctx.Done()
 		return ctx.Err()
 	}
@@ -101,7 +94,7 @@ func writeBill(ctx context.Context, tx pgstore.DBTX, order []byte) error {
 
 // newBillingDatabase returns the URL of a database with the table of writeBill, and a pool on it.
 func newBillingDatabase(t *testing.T) (string, *pgxpool.Pool) {
-	databaseURL := newDatabase(t)
+	databaseURL := testkit.PostgresDatabase(t)
 	pool, err := openPool(t.Context(), databaseURL, 2)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
@@ -110,8 +103,28 @@ func newBillingDatabase(t *testing.T) (string, *pgxpool.Pool) {
 	return databaseURL, pool
 }
 
+// billedOrders returns what writeBill has committed, in ascending order.
+func billedOrders(t *testing.T, db pgstore.DBTX) (orders []string) {
+	require.NoError(t, db.QueryRow(t.Context(), "SELECT array_agg(cents::text ORDER BY cents) FROM bills").Scan(&orders))
+	return orders
+}
+
+// numbers returns the bodies of the first n orders.
+func numbers(n int) (orders []string) {
+	for i := range n {
+		orders = append(orders, strconv.Itoa(i))
+	}
+	return orders
+}
+
+func count(t *testing.T, db pgstore.DBTX, query string, args ...any) (n int) {
+	require.NoError(t, db.QueryRow(t.Context(), query, args...).Scan(&n))
+	return n
+}
+
 // It waits for five timeouts of ten seconds. The provider of this service is its database.
 func TestTheManualsWiringOnABadDay(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	const (
 		backlog   = 300
@@ -121,19 +134,17 @@ func TestTheManualsWiringOnABadDay(t *testing.T) {
 	databaseURL, pool := newBillingDatabase(t)
 	network, proxiedURL := testproxy.ForURL(t, databaseURL)
 	orders, billed := newQueue(t), newQueue(t)
-	var want []int
 	sendTwice := func(from, to int) {
 		for order := from; order < to; order++ {
 			orders.sendFor(strconv.Itoa(order%customers), order, strconv.Itoa(order))
 			orders.sendFor(strconv.Itoa(order%customers), order, strconv.Itoa(order))
-			want = append(want, order)
 		}
 	}
 	orders.sendFor("0", -1, "endless") // which holds up the orders of its customer
 	sendTwice(0, backlog/2)
 
 	background(t, func(ctx context.Context) error { return serve(ctx, proxiedURL, amqpURL, orders.name, billed.name) })
-	await(t, "the service is at work", func() bool { return billed.ready() > 0 })
+	testkit.Eventually(t, "the service is at work", func() bool { return billed.ready() > 0 })
 	network.Refuse()
 	sendTwice(backlog/2, backlog-customers)
 	time.Sleep(outage)
@@ -141,58 +152,42 @@ func TestTheManualsWiringOnABadDay(t *testing.T) {
 	orders.sendFor("1", -2, "not a number")
 	sendTwice(backlog-customers, backlog)
 
-	announced := map[string]bool{} // the outage may have made the relay repeat an event
-	await(t, "each good order is announced, and the others are dead letters", func() bool {
-		for _, event := range billed.take(billed.name) {
-			announced[event] = true
-		}
-		dead := orders.deadLetters()
-		return dead > 2 || dead == 2 && len(announced) >= backlog
-	})
-	require.ElementsMatch(t, []string{"endless", "not a number"}, orders.take(orders.name+".dead"))
-	require.Len(t, announced, backlog)
-	var bills []int
-	require.NoError(t, pool.QueryRow(t.Context(), "SELECT array_agg(cents ORDER BY cents) FROM bills").Scan(&bills))
-	require.Equal(t, want, bills)
+	require.Eventually(t, func() bool { return orders.deadLetters() >= 2 }, 3*testkit.Patience, 250*time.Millisecond)
+	require.ElementsMatch(t, []string{"endless", "not a number"}, orders.takeDeadLetters())
+	require.ElementsMatch(t, numbers(backlog), billed.receive(backlog))
+	require.Equal(t, numbers(backlog), billedOrders(t, pool))
 }
 
+// It runs beside no other test, since serve takes twelve connections.
 func TestTheManualsWiring(t *testing.T) {
-	t.Parallel()
 	databaseURL, pool := newBillingDatabase(t)
 	ctx, orders, billed := t.Context(), newQueue(t), newQueue(t)
 	background(t, func(ctx context.Context) error { return serve(ctx, databaseURL, amqpURL, orders.name, billed.name) })
 
-	for i := range 40 {
-		orders.send(i/2, "500")
+	const good = 20
+	for i := range 2 * good {
+		orders.sendFor("0", i/2, strconv.Itoa(i/2))
 	}
-	orders.send(20, "not a number")
-	await(t, "each order is billed once, or dead-lettered", func() bool { return billed.ready() == 20 && orders.deadLetters() == 1 })
+	orders.sendFor("0", good, "not a number")
+	require.Equal(t, numbers(good), billed.receive(good), "a customer's events keep their order")
+	testkit.Eventually(t, "a dead letter", func() bool { return orders.deadLetters() > 0 })
+	require.Equal(t, []string{"not a number"}, orders.takeDeadLetters())
+	require.Equal(t, numbers(good), billedOrders(t, pool))
 
+	blocker, err := pool.Begin(ctx)
+	require.NoError(t, err)
+	defer func() { _ = blocker.Rollback(ctx) }()
+	_, err = blocker.Exec(ctx, "LOCK TABLE bills")
+	require.NoError(t, err)
 	for i := range workers {
-		orders.sendFor(strconv.Itoa(i), 100+i, "slow")
-		<-slowBegun
-		t.Cleanup(func() { slowMayEnd <- struct{}{} })
+		orders.sendFor(strconv.Itoa(i), 100+i, "500")
 	}
+	testkit.Eventually(t, "all workers wait for the table", func() bool {
+		return count(t, pool, `SELECT count(*) FROM pg_locks JOIN pg_database d ON d.oid = database
+			WHERE datname = current_database() AND relation = 'bills'::regclass AND NOT granted`) >= workers
+	})
 	require.NoError(t, pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
-		return pgstore.NewOutbox(pool, "billing").Enqueue(ctx, tx, idemoutbox.Message{Topic: billed.name})
+		return pgstore.NewOutbox(pool, "billing").Enqueue(ctx, tx, idemoutbox.Message{Topic: billed.name, Body: []byte("news")})
 	}))
-	await(t, "the relay publishes while all workers are busy", func() bool { return billed.ready() == 21 })
-}
-
-func TestTheManualsWiringKeepsACustomersOrder(t *testing.T) {
-	t.Parallel()
-	databaseURL, _ := newBillingDatabase(t)
-	orders, billed := newQueue(t), newQueue(t)
-	background(t, func(ctx context.Context) error { return serve(ctx, databaseURL, amqpURL, orders.name, billed.name) })
-
-	const count = 40
-	for i := range count {
-		orders.sendFor("c1", i, strconv.Itoa(i))
-	}
-	await(t, "each order is billed", func() bool { return billed.ready() >= count })
-	for i := range count {
-		event, _, err := billed.channel.Get(billed.name, true)
-		require.NoError(t, err)
-		require.Equal(t, strconv.Itoa(i), string(event.Body))
-	}
+	require.Equal(t, []string{"news"}, billed.receive(1), "the relay publishes while all workers are busy")
 }

@@ -1,66 +1,39 @@
-// Package outbox tests whole services with an outbox: the manual's, one in the middle of an
-// upgrade, and one whose database fails over.
+// Package outbox tests whole services with an outbox: the manual's, one that is killed, one that
+// feeds Celery, one in the middle of an upgrade, and one whose database fails over.
 package outbox
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"fmt"
-	"net/url"
-	"os"
-	"strings"
 	"testing"
-	"time"
 
-	"github.com/jackc/pgx/v5"
+	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/adapters/idemamqp"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
-var amqpURL = cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/")
+var amqpURL = testkit.RabbitMQ.URL()
 
 func dial() (*amqp.Connection, error) { return amqp.Dial(amqpURL) }
-
-func newName() string { return "idem_outbox_" + strings.ToLower(rand.Text()) }
-
-// newDatabase returns the URL of an empty database.
-func newDatabase(t *testing.T) string {
-	u, err := url.Parse(cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable"))
-	require.NoError(t, err)
-	admin, err := pgx.Connect(t.Context(), u.String())
-	if err != nil {
-		servers.Missing(t, "PostgreSQL", "IDEM_POSTGRES_DSN", u.Host, err)
-	}
-	name := newName()
-	_, err = admin.Exec(t.Context(), "CREATE DATABASE "+name+" TEMPLATE template0")
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		_, err := admin.Exec(context.Background(), "DROP DATABASE "+name+" WITH (FORCE)")
-		assert.NoError(t, err)
-		_ = admin.Close(context.Background())
-	})
-	u.Path = name
-	return u.String()
-}
 
 // queue is one of idemamqp.DeclareQueue.
 type queue struct {
 	t       *testing.T
 	name    string
 	channel *amqp.Channel
+
+	deliveries <-chan amqp.Delivery // from the first call of receive on
+	received   map[string]bool      // by message id
 }
 
 func newQueue(t *testing.T) *queue {
 	conn, err := dial()
-	if err != nil {
-		servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", amqpURL[strings.LastIndex(amqpURL, "@")+1:], err)
-	}
-	q := &queue{t: t, name: newName()}
+	testkit.RabbitMQ.Require(t, err)
+	q := &queue{t: t, name: testkit.Name(), received: map[string]bool{}}
 	q.channel, err = conn.Channel()
 	require.NoError(t, err)
 	require.NoError(t, idemamqp.DeclareQueue(conn, q.name))
@@ -83,10 +56,29 @@ func (q *queue) sendFor(customer string, order int, body string) {
 func (q *queue) ready() int       { return q.length(q.name) }
 func (q *queue) deadLetters() int { return q.length(q.name + ".dead") }
 
-// take empties the queue or its dead-letter queue, and returns the bodies.
-func (q *queue) take(name string) (bodies []string) {
+// receive waits for the next n messages, and returns their bodies. It skips duplicates, which a
+// relay may publish whenever it is slow.
+func (q *queue) receive(n int) (bodies []string) {
+	if q.deliveries == nil {
+		var err error
+		q.deliveries, err = q.channel.Consume(q.name, "", true, false, false, false, nil)
+		require.NoError(q.t, err)
+	}
+	for len(bodies) < n {
+		d := testkit.Receive(q.t, fmt.Sprintf("%d messages, after %q", n, bodies), q.deliveries)
+		require.NotEmpty(q.t, d.MessageId, "the channel has closed")
+		if !q.received[d.MessageId] {
+			q.received[d.MessageId] = true
+			bodies = append(bodies, string(d.Body))
+		}
+	}
+	return bodies
+}
+
+// takeDeadLetters empties the dead-letter queue, and returns the bodies.
+func (q *queue) takeDeadLetters() (bodies []string) {
 	for {
-		msg, ok, err := q.channel.Get(name, true)
+		msg, ok, err := q.channel.Get(q.name+".dead", true)
 		require.NoError(q.t, err)
 		if !ok {
 			return bodies
@@ -110,11 +102,4 @@ func background(t *testing.T, run func(context.Context) error) {
 		assert.Error(t, t.Context().Err(), "it has returned early")
 	}()
 	t.Cleanup(func() { <-done })
-}
-
-func await(t *testing.T, what string, happened func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(3 * time.Minute); !happened(); time.Sleep(50 * time.Millisecond) {
-		require.True(t, time.Now().Before(deadline) && !t.Failed(), "gave up waiting until %s", what)
-	}
 }

@@ -1,3 +1,5 @@
+//go:build slow
+
 package outbox
 
 import (
@@ -20,6 +22,7 @@ import (
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/pgstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const firstReleaseWithOutbox = "fd62ad8"
@@ -28,7 +31,7 @@ const firstReleaseWithOutbox = "fd62ad8"
 // messages. Until the former holder notices, both are active.
 func TestAReleasedRelaySharesTheTable(t *testing.T) {
 	t.Parallel()
-	ctx, databaseURL := t.Context(), newDatabase(t)
+	ctx, databaseURL := t.Context(), testkit.PostgresDatabase(t)
 	pool, err := openPool(ctx, databaseURL, 4)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
@@ -51,7 +54,7 @@ func TestAReleasedRelaySharesTheTable(t *testing.T) {
 		return stats.Backlog
 	}
 	want := map[string][]string{}
-	await(t, "both relays have had their share", func() bool {
+	testkit.Eventually(t, "both relays have had their share", func() bool {
 		var msgs []idemoutbox.Message
 		for i := range 60 - backlog() {
 			key := fmt.Sprint(i % 4)
@@ -65,7 +68,7 @@ func TestAReleasedRelaySharesTheTable(t *testing.T) {
 		defer broker.mu.Unlock()
 		return min(broker.firsts["released"], broker.firsts["current"]) >= 100
 	})
-	await(t, "the outbox is empty", func() bool { return backlog() == 0 })
+	testkit.Eventually(t, "the outbox is empty", func() bool { return backlog() == 0 })
 	broker.mu.Lock()
 	defer broker.mu.Unlock()
 	require.Equal(t, want, broker.arrived)

@@ -3,26 +3,23 @@
 package outboxsoak
 
 import (
-	"cmp"
-	"context"
-	"crypto/rand"
 	"encoding/json"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore/pgstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -46,7 +43,6 @@ type process struct {
 
 func newCluster(t *testing.T) *cluster {
 	c := &cluster{t: t}
-	c.config.Name = "idem_soak_" + strings.ToLower(rand.Text())
 	c.config.FreezeFile = filepath.Join(t.TempDir(), "freeze")
 	c.setUpPostgres()
 	c.setUpRabbitMQ()
@@ -68,17 +64,14 @@ func newCluster(t *testing.T) *cluster {
 }
 
 func (c *cluster) setUpPostgres() {
-	t, ctx, name := c.t, c.t.Context(), c.config.Name
-	dsn := cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable")
-	pool, err := openPool(ctx, dsn, name)
+	t, ctx := c.t, c.t.Context()
+	name, dsn := testkit.PostgresSchema(t)
+	c.config.Name = name
+	pool, err := openPool(ctx, dsn)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
-	if err := pool.Ping(ctx); err != nil {
-		servers.Missing(t, "PostgreSQL", "IDEM_POSTGRES_DSN", pool.Config().ConnConfig.Host, err)
-	}
 	store := pgstore.New(pool, pgstore.WithSchema(name))
 	c.pool, c.outbox = pool, store.Outbox(name)
-	t.Cleanup(func() { _, _ = pool.Exec(context.Background(), "DROP SCHEMA "+name+" CASCADE") })
 	require.NoError(t, store.Migrate(ctx))
 	require.NoError(t, c.outbox.Migrate(ctx))
 	_, err = pool.Exec(ctx, "CREATE TABLE entries (stage text, number int); CREATE TABLE customers (name text PRIMARY KEY, version int)")
@@ -88,11 +81,9 @@ func (c *cluster) setUpPostgres() {
 
 func (c *cluster) setUpRabbitMQ() {
 	t, exchange := c.t, c.config.Name
-	url := cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/")
+	url := testkit.RabbitMQ.URL()
 	conn, err := amqp.Dial(url)
-	if err != nil {
-		servers.Missing(t, "RabbitMQ", "IDEM_AMQP_URL", url[strings.LastIndex(url, "@")+1:], err)
-	}
+	testkit.RabbitMQ.Require(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	c.channel, err = conn.Channel()
 	require.NoError(t, err)
@@ -137,12 +128,12 @@ func cut(proxy *testproxy.Proxy) {
 func (c *cluster) freezeRelay(traffic func()) {
 	require.NoError(c.t, os.WriteFile(c.config.FreezeFile, nil, 0o600))
 	traffic()
-	c.await("a relay has frozen", func() bool {
+	testkit.Eventually(c.t, "a relay has frozen", func() bool {
 		_, err := os.Stat(c.config.FreezeFile)
 		return err != nil
 	})
 	time.Sleep(2 * lease)
-	c.await("another relay holds the lease", func() bool {
+	testkit.Eventually(c.t, "another relay holds the lease", func() bool {
 		return c.count("SELECT count(*) FROM idem_outbox_leases WHERE expires_at > now()") == 1
 	})
 	for i := range c.replicas {
@@ -153,11 +144,4 @@ func (c *cluster) freezeRelay(traffic func()) {
 func (c *cluster) count(query string, args ...any) (n int) {
 	require.NoError(c.t, c.pool.QueryRow(c.t.Context(), query, args...).Scan(&n))
 	return n
-}
-
-func (c *cluster) await(what string, happened func() bool) {
-	c.t.Helper()
-	for deadline := time.Now().Add(patience); !happened(); time.Sleep(100 * time.Millisecond) {
-		require.True(c.t, time.Now().Before(deadline), "timed out waiting until %s", what)
-	}
 }

@@ -75,19 +75,18 @@ type replica struct {
 	outbox *pgstore.Outbox
 }
 
-func openPool(ctx context.Context, dsn, schema string) (*pgxpool.Pool, error) {
+func openPool(ctx context.Context, dsn string) (*pgxpool.Pool, error) {
 	config, err := pgxpool.ParseConfig(dsn)
 	if err != nil {
 		return nil, err
 	}
 	config.MaxConns = 10
-	config.ConnConfig.RuntimeParams["search_path"] = schema
 	return pgxpool.NewWithConfig(ctx, config)
 }
 
 func (r *replica) run(ctx context.Context) (err error) {
 	slog.SetLogLoggerLevel(slog.LevelError + 1) // the faults are on purpose
-	r.pool, err = openPool(ctx, r.Postgres, r.Name)
+	r.pool, err = openPool(ctx, r.Postgres)
 	if err != nil {
 		return err
 	}

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const (
@@ -65,8 +66,11 @@ func TestSoakPipeline(t *testing.T) {
 	}
 
 	const applied = "SELECT count(DISTINCT number) FROM entries WHERE stage = $1"
-	c.await("all events are published and consumed", func() bool {
-		return audit.first.Load() >= int64(2*orders) && c.isDrained() && c.count(applied, "ledger") == orders
+	for round := range rounds { // a backlog may take longer than one wait allows
+		testkit.Eventually(t, "the events of another round", func() bool { return audit.first.Load() >= int64(2*(round+1)*ordersPerRound) })
+	}
+	testkit.Eventually(t, "all events are published and consumed", func() bool {
+		return c.isDrained() && c.count(applied, "ledger") == orders
 	})
 	for _, stage := range []string{"orders", "billing", "ledger"} {
 		assert.Equal(t, orders, c.count(applied, stage), "%s: lost", stage)

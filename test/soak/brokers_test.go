@@ -4,7 +4,6 @@ package soak
 
 import (
 	"context"
-	"fmt"
 	"testing"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/adapters/idemnats"
 	"github.com/idem-go/idem/adapters/idemredis"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -19,15 +19,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func queueName() string { return fmt.Sprintf("idem-soak-%d", time.Now().UnixNano()) }
-
 func openRabbitMQ(t *testing.T, direct, network string) broker {
 	conn, err := amqp.Dial(direct)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	ch, err := conn.Channel()
 	require.NoError(t, err)
-	queue := queueName()
+	queue := testkit.Name()
 	_, err = ch.QueueDeclare(queue, true, false, false, false, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { _, _ = ch.QueueDelete(queue, false, false, false) })
@@ -52,7 +50,7 @@ func openJetStream(t *testing.T, direct, network string) broker {
 		return js
 	}
 	js, far := connect(direct), connect(network)
-	stream := queueName()
+	stream := testkit.Name()
 	_, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: stream, Subjects: []string{stream}})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = js.DeleteStream(context.Background(), stream) })
@@ -80,7 +78,7 @@ func openRedis(t *testing.T, direct, network string) broker {
 		return client
 	}
 	client, far := connect(direct), connect(network)
-	stream := queueName()
+	stream := testkit.Name()
 	require.NoError(t, client.XGroupCreateMkStream(t.Context(), stream, "soak", "0").Err())
 	t.Cleanup(func() { _ = client.Del(context.Background(), stream) })
 	return broker{

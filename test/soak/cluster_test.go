@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const clusterPatience = 3 * time.Minute
@@ -76,7 +76,7 @@ func startCluster(t *testing.T, home string) *cluster {
 
 func freePorts(t *testing.T, n int) (ports []string) {
 	for range n {
-		ports = append(ports, servers.FreePort(t))
+		ports = append(ports, testkit.FreePort(t))
 	}
 	return ports
 }

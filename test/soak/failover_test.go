@@ -19,6 +19,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/redisstore"
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
@@ -34,7 +35,7 @@ func TestSoakRabbitMQCluster(t *testing.T) {
 	}
 	lasts, err := time.ParseDuration(cmp.Or(os.Getenv("IDEM_SOAK"), "10m"))
 	require.NoError(t, err)
-	options, err := redis.ParseURL(brokers["Redis"].url)
+	options, err := redis.ParseURL(testkit.Redis.URL())
 	require.NoError(t, err)
 	client := redis.NewClient(options)
 	defer client.Close()
@@ -42,7 +43,7 @@ func TestSoakRabbitMQCluster(t *testing.T) {
 
 	end := time.Now().Add(lasts)
 	f := &failover{
-		cluster: startCluster(t, home), queue: queueName(),
+		cluster: startCluster(t, home), queue: testkit.Name(),
 		store: redisstore.New(client), window: lasts + time.Hour, handled: make(map[string]int),
 	}
 	f.connected(func(conn *amqp.Connection) { require.NoError(t, idemamqp.DeclareQueue(conn, f.queue)) })

@@ -23,11 +23,12 @@ import (
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/redisstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 var killers = []string{"17", "18", "150"}
 
-func dialRabbitMQ() (*amqp.Connection, error) { return amqp.Dial(brokers["RabbitMQ"].url) }
+func dialRabbitMQ() (*amqp.Connection, error) { return amqp.Dial(testkit.RabbitMQ.URL()) }
 
 // Of 200 messages 3 kill their process, which a supervisor restarts. The bound on crashes needs a
 // machine on which Redis answers within two seconds.
@@ -38,7 +39,7 @@ func TestSoakQuarantineEndsACrashLoop(t *testing.T) {
 	t.Cleanup(func() { _ = conn.Close() })
 	ch, err := conn.Channel()
 	require.NoError(t, err)
-	queue := queueName()
+	queue := testkit.Name()
 	require.NoError(t, idemamqp.DeclareQueue(conn, queue))
 	t.Cleanup(func() {
 		_, _ = ch.QueueDelete(queue, false, false, false)
@@ -117,7 +118,7 @@ func TestQuarantinedProcess(t *testing.T) {
 	if queue == "" {
 		t.Skip("it runs as a child of TestSoakQuarantineEndsACrashLoop")
 	}
-	options, err := redis.ParseURL(brokers["Redis"].url)
+	options, err := redis.ParseURL(testkit.Redis.URL())
 	require.NoError(t, err)
 	self, err := os.FindProcess(os.Getpid())
 	require.NoError(t, err)

@@ -20,6 +20,7 @@ import (
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -66,7 +67,7 @@ func (r restricted) alarm() {
 	r.fill("alarm", 1000)
 	r.ctl("set_vm_memory_high_watermark", "absolute", "1MB")
 	defer r.ctl("set_vm_memory_high_watermark", "0.6")
-	r.await("the alarm", func() bool { return strings.Contains(r.ctl("eval", "rabbit_alarm:get_alarms()."), "memory") })
+	testkit.Eventually(r, "the alarm", func() bool { return strings.Contains(r.ctl("eval", "rabbit_alarm:get_alarms()."), "memory") })
 
 	var handled atomic.Int32
 	r.consume("guest", "alarm", func(d *idemamqp.Delivery) error {
@@ -76,7 +77,7 @@ func (r restricted) alarm() {
 		handled.Add(1)
 		return nil
 	}, idemamqp.WithDeclare())
-	r.await("all are settled", func() bool { return handled.Load() == 900 && r.count("alarm.dead") == 100 })
+	testkit.Eventually(r, "all are settled", func() bool { return handled.Load() == 900 && r.count("alarm.dead") == 100 })
 }
 
 func (r restricted) readOnlyRedrive() {
@@ -88,7 +89,7 @@ func (r restricted) readOnlyRedrive() {
 		_, err := idemamqp.Redrive(r.Context(), r.dialAs("reader"), "readonly.dead", "readonly")
 		require.ErrorContains(r, err, "ACCESS_REFUSED")
 	}
-	r.await("30 dead letters", func() bool { return r.count("readonly.dead") == 30 }) // a slow queue counts as empty
+	testkit.Eventually(r, "30 dead letters", func() bool { return r.count("readonly.dead") == 30 }) // a slow queue counts as empty
 }
 
 // leastPermissions follows the table in idemamqp's README.
@@ -106,7 +107,7 @@ func (r restricted) leastPermissions() {
 	r.addUser("consumer", "^$", exchange, queue)
 	r.fill("least", 1)
 	r.consume("consumer", "least", reject, idemamqp.WithDeadLetterQueue("least.dead"))
-	r.await("a dead letter", hasLetter)
+	testkit.Eventually(r, "a dead letter", hasLetter)
 
 	r.addUser("operator", dead, exchange, dead)
 	moved, err := idemamqp.NewDeadLetters(r.dialAs("operator"), "least.dead", "least").Redrive(r.Context(), idemdlq.Filter{Origin: "least"}, nil)
@@ -130,7 +131,7 @@ func (r restricted) oneConsumer() {
 		}
 		return idem.WithOutcome(errPoison, idem.Requeue)
 	})
-	r.await("retries after the refusal", func() bool { return runs.Load() > 500 })
+	testkit.Eventually(r, "retries after the refusal", func() bool { return runs.Load() > 500 })
 	assert.LessOrEqual(r, deliveries.Load(), int64(11))
 }
 
@@ -183,9 +184,4 @@ func (r restricted) consume(user, queue string, handle func(*idemamqp.Delivery) 
 	ended := make(chan error, 1)
 	go func() { ended <- idemamqp.Run(r.Context(), r.dialAs(user), queue, receiver, 2, opts...) }()
 	r.Cleanup(func() { assert.NoError(r, <-ended) })
-}
-
-func (r restricted) await(what string, done func() bool) {
-	r.Helper()
-	require.Eventually(r, done, time.Minute, 50*time.Millisecond, what)
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/link"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/stretchr/testify/require"
 )
 
@@ -32,9 +33,9 @@ var brokers = map[string]struct {
 	url  string
 	open func(t *testing.T, direct, network string) broker
 }{
-	"RabbitMQ":  {cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/"), openRabbitMQ},
-	"JetStream": {cmp.Or(os.Getenv("IDEM_NATS_URL"), "nats://127.0.0.1:4222"), openJetStream},
-	"Redis":     {cmp.Or(os.Getenv("IDEM_REDIS_URL"), "redis://127.0.0.1:6379/0"), openRedis},
+	"RabbitMQ":  {testkit.RabbitMQ.URL(), openRabbitMQ},
+	"JetStream": {testkit.NATS.URL(), openJetStream},
+	"Redis":     {testkit.Redis.URL(), openRedis},
 }
 
 // Publishers send copies, connections are cut, handlers fail and panic, and consumers are
