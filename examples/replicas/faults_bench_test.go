@@ -1,6 +1,10 @@
 package main
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/idem-go/idem/internal/testkit"
+)
 
 // BenchmarkFaults reports the counts that the program prints, for docs/benchmarks.md. One
 // iteration is enough.
@@ -12,7 +16,7 @@ func BenchmarkFaults(b *testing.B) {
 	for _, guard := range guards {
 		b.Run(guard, func(b *testing.B) {
 			var twice, killed, never int
-			for b.Loop() {
+			for range testkit.Rounds(b) {
 				r, err := sell(b.Context(), guard, s)
 				requireServers(b, err)
 				twice, killed, never = twice+r.twice, killed+r.killed, never+r.never

@@ -3,6 +3,7 @@ package testkit
 
 import (
 	"crypto/rand"
+	"iter"
 	"log/slog"
 	"slices"
 	"strings"
@@ -38,6 +39,18 @@ func ByTier[T any](short, race, slow T) T {
 		return short
 	}
 	return race
+}
+
+// Rounds is b.Loop for a benchmark whose iterations are long. Under -short it has one round, however
+// many -benchtime asks for.
+func Rounds(b *testing.B) iter.Seq[int] {
+	return func(yield func(int) bool) {
+		for round := 0; b.Loop(); round++ {
+			if (round == 0 || !testing.Short()) && !yield(round) {
+				return
+			}
+		}
+	}
 }
 
 // Patience is how long a test waits before it calls something hung. No passing test depends on it.

@@ -20,6 +20,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const (
@@ -42,7 +43,7 @@ func scaled(n int) int {
 func BenchmarkBacklog(b *testing.B) {
 	s := newSystem(b)
 	var single, batched, loop, poisoned drained
-	for b.Loop() {
+	for range testkit.Rounds(b) {
 		single.add(s.drain(s.inbox(), connections, scaled(backlog/10), 0))
 		batched.add(s.drain(s.batchInbox(s.handleBatch), size*concurrency, scaled(backlog), 0))
 		loop.add(s.drainByHand(scaled(backlog)))
@@ -58,7 +59,7 @@ func BenchmarkBacklog(b *testing.B) {
 func BenchmarkTenfold(b *testing.B) {
 	s := newSystem(b)
 	var plain, tenfold drained
-	for b.Loop() {
+	for range testkit.Rounds(b) {
 		plain.add(s.drain(s.batchInbox(s.handleBatch), size*concurrency, scaled(backlog), 0))
 		tenfold.add(s.drain(s.batchInbox(s.handleBatch), size*concurrency, scaled(10*backlog), 0))
 	}
@@ -70,7 +71,7 @@ func BenchmarkLone(b *testing.B) {
 	s := newSystem(b)
 	n := scaled(backlog) / 100
 	var single, batched drained
-	for b.Loop() {
+	for range testkit.Rounds(b) {
 		single.add(s.drain(s.inbox(), 1, n, 0))
 		batched.add(s.drain(s.batchInbox(s.handleBatch), 1, n, 0))
 	}

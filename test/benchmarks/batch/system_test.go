@@ -2,11 +2,8 @@
 package batch
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"net"
-	"os"
 	"strconv"
 	"strings"
 	"testing"
@@ -14,13 +11,14 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/pgstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -30,10 +28,8 @@ const (
 )
 
 var (
-	postgresDSN = cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable")
-	amqpURL     = cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/")
-
-	body = []byte(strings.Repeat("x", 256))
+	amqpURL = testkit.RabbitMQ.URL()
+	body    = []byte(strings.Repeat("x", 256))
 )
 
 // system is a schema with an inbox, an outbox and a table of payments, and a classic queue, all of
@@ -50,7 +46,7 @@ type system struct {
 }
 
 func newSystem(b *testing.B) *system {
-	s := &system{b: b, name: "idem_bench_" + strings.ToLower(rand.Text())}
+	s := &system{b: b}
 	s.openDatabase()
 	s.openBroker()
 	return s
@@ -64,24 +60,21 @@ func (s *system) slowLink(host string, port int) string {
 
 func (s *system) openDatabase() {
 	b := s.b
-	config, err := pgxpool.ParseConfig(postgresDSN)
+	var dsn string
+	s.name, dsn = testkit.PostgresSchema(b)
+	config, err := pgxpool.ParseConfig(dsn)
 	require.NoError(b, err)
 	addr := s.slowLink(config.ConnConfig.Host, int(config.ConnConfig.Port))
 	config.MaxConns, config.MinConns = connections, connections
-	config.ConnConfig.RuntimeParams["search_path"] = s.name
 	config.ConnConfig.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", addr)
 	}
 	s.pool, err = pgxpool.NewWithConfig(b.Context(), config)
 	require.NoError(b, err)
 	b.Cleanup(s.pool.Close)
-	if err := s.pool.Ping(b.Context()); err != nil {
-		servers.Missing(b, "PostgreSQL", "IDEM_POSTGRES_DSN", config.ConnConfig.Host, err)
-	}
 	s.store = pgstore.New(s.pool, pgstore.WithSchema(s.name))
 	s.outbox = s.store.Outbox(s.name)
 	require.NoError(b, s.store.Migrate(b.Context()))
-	b.Cleanup(func() { _, _ = s.pool.Exec(context.Background(), "DROP SCHEMA "+s.name+" CASCADE") })
 	require.NoError(b, s.outbox.Migrate(b.Context()))
 	s.exec("CREATE TABLE payments (id text NOT NULL)")
 }
@@ -91,9 +84,7 @@ func (s *system) openBroker() {
 	uri, err := amqp.ParseURI(amqpURL)
 	require.NoError(b, err)
 	conn, err := amqp.Dial(amqpURL)
-	if err != nil {
-		servers.Missing(b, "RabbitMQ", "IDEM_AMQP_URL", uri.Host, err)
-	}
+	testkit.RabbitMQ.Require(b, err)
 	b.Cleanup(func() { _ = conn.Close() })
 	addr := s.slowLink(uri.Host, uri.Port)
 	s.dial = func() (*amqp.Connection, error) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 const (
@@ -46,7 +47,7 @@ func BenchmarkDrain(b *testing.B) {
 		b.Run(burden.name, func(b *testing.B) {
 			s := newSystem(b)
 			var plain, burdened drained
-			for b.Loop() {
+			for range testkit.Rounds(b) {
 				plain.add(s.drain(scaled(backlog)))
 				burdened.add(burden.drain(s))
 			}

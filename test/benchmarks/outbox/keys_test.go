@@ -14,6 +14,7 @@ import (
 
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // withoutRuns yields one message of a key for each fetch.
@@ -29,7 +30,7 @@ func BenchmarkRuns(b *testing.B) {
 	compare := func(b *testing.B, drain func(*system, int) drained) {
 		s := newSystem(b)
 		var with, without drained
-		for b.Loop() {
+		for range testkit.Rounds(b) {
 			s.relayed = s.outbox
 			with.add(drain(s, scaled(20_000)))
 			s.relayed = withoutRuns{s.outbox}
@@ -48,7 +49,7 @@ func BenchmarkOneKeyBeside(b *testing.B) {
 	compare := func(b *testing.B, drain func(*system) drained) {
 		s := newSystem(b)
 		var alone, burdened drained
-		for b.Loop() {
+		for range testkit.Rounds(b) {
 			alone.add(s.drainOneKey(n))
 			burdened.add(drain(s))
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // BenchmarkCommitToPublish measures an idle system, from just before the COMMIT to the
@@ -53,7 +54,7 @@ func (s *system) measureLatency(store idemoutbox.Store) {
 	s.commitOne() // makes the connections
 	<-arrivals
 	var latencies []time.Duration
-	for b.Loop() {
+	for range testkit.Rounds(b) {
 		for range scaled(40) {
 			time.Sleep(rand.N(200 * time.Millisecond)) // to any point between two polls
 			start := s.commitOne()

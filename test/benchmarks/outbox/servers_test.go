@@ -2,29 +2,25 @@
 package outbox
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
-	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/pgstore"
-	"github.com/idem-go/idem/internal/servers"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 var (
-	postgresDSN = cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable")
-	amqpURL     = cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/")
-
-	body = []byte(strings.Repeat("x", 256))
+	amqpURL = testkit.RabbitMQ.URL()
+	body    = []byte(strings.Repeat("x", 256))
 )
 
 func dial() (*amqp.Connection, error) { return amqp.Dial(amqpURL) }
@@ -61,27 +57,21 @@ func (c *statementCounter) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ p
 func (*statementCounter) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
 
 func newSystem(b *testing.B) *system {
-	s := &system{b: b, name: "idem_bench_" + strings.ToLower(rand.Text())}
-	config, err := pgxpool.ParseConfig(postgresDSN)
+	schema, dsn := testkit.PostgresSchema(b)
+	s := &system{b: b, name: schema}
+	config, err := pgxpool.ParseConfig(dsn)
 	require.NoError(b, err)
-	config.ConnConfig.RuntimeParams["search_path"] = s.name
 	config.ConnConfig.Tracer = &s.statements
 	s.pool, err = pgxpool.NewWithConfig(b.Context(), config)
 	require.NoError(b, err)
 	b.Cleanup(s.pool.Close)
-	if err := s.pool.Ping(b.Context()); err != nil {
-		servers.Missing(b, "PostgreSQL", "IDEM_POSTGRES_DSN", config.ConnConfig.Host, err)
-	}
 	s.store = pgstore.New(s.pool, pgstore.WithSchema(s.name))
 	s.outbox = s.store.Outbox(s.name)
 	s.relayed = s.outbox
 	require.NoError(b, s.outbox.Migrate(b.Context()))
-	b.Cleanup(func() { _, _ = s.pool.Exec(context.Background(), "DROP SCHEMA "+s.name+" CASCADE") })
 
 	conn, err := dial()
-	if err != nil {
-		servers.Missing(b, "RabbitMQ", "IDEM_AMQP_URL", amqpURL[strings.LastIndex(amqpURL, "@")+1:], err)
-	}
+	testkit.RabbitMQ.Require(b, err)
 	b.Cleanup(func() { _ = conn.Close() })
 	s.channel, err = conn.Channel()
 	require.NoError(b, err)

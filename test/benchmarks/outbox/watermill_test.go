@@ -13,6 +13,8 @@ import (
 	"github.com/ThreeDotsLabs/watermill/components/forwarder"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 var forwarderTime = flag.Duration("forwarder-time", 15*time.Second, "stop Watermill's forwarder after this time, and take its rate so far")
@@ -23,7 +25,7 @@ var forwarderTime = flag.Duration("forwarder-time", 15*time.Second, "stop Waterm
 func BenchmarkAgainstWatermill(b *testing.B) {
 	s := newSystem(b)
 	var ours, oneKey, theirs drained
-	for b.Loop() {
+	for range testkit.Rounds(b) {
 		ours.add(s.drain(scaled(backlog)))
 		oneKey.add(s.drainOneKey(scaled(oneKeyBacklog)))
 		theirs.add(s.drainWithWatermill(scaled(backlog)))
