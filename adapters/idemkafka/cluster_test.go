@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -19,6 +20,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/adapter/adaptertest"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -32,21 +34,36 @@ const (
 
 var errHandler = errors.New("the bank is closed")
 
-// inBubble runs a test on real time, unless synctests_test.go replaces it.
-var inBubble = func(t *testing.T, test func(*testing.T)) { test(t) }
+// simulated tells whether the tests have the build tag synctests. Without it they run on real time.
+var simulated bool
 
-// simulate runs a test in parallel with others. With the build tag synctests its time is simulated.
+// simulate runs a test under testing/synctest, in parallel with others.
 func simulate(t *testing.T, test func(*testing.T)) {
 	t.Parallel()
-	inBubble(t, test)
+	if simulated {
+		synctest.Test(t, test)
+	} else {
+		test(t)
+	}
 }
 
 func simulateEach[T any](t *testing.T, cases map[string]T, test func(*testing.T, T)) {
-	each(t, cases, func(t *testing.T, tt T) { inBubble(t, func(t *testing.T) { test(t, tt) }) })
+	t.Parallel()
+	for name, tt := range cases {
+		t.Run(name, func(t *testing.T) { simulate(t, func(t *testing.T) { test(t, tt) }) })
+	}
 }
 
-// each runs cases in parallel, on real time. That is needed where a client may read zstd: the
-// finalizer of its decoder closes a channel, which is fatal if the channel belongs to a bubble.
+// simulateSuite is simulate for a test that calls a suite of idemtest.
+func simulateSuite(t *testing.T) {
+	t.Parallel()
+	if simulated {
+		adaptertest.Simulate(t)
+	}
+}
+
+// each is simulateEach on real time, for tests whose clients may read zstd. The finalizer of that
+// decoder closes a channel, which is fatal if the channel was made under testing/synctest.
 func each[T any](t *testing.T, cases map[string]T, test func(*testing.T, T)) {
 	t.Parallel()
 	for name, tt := range cases {
@@ -68,6 +85,9 @@ type cluster struct {
 // newCluster returns a cluster on a network in memory, as simulated time needs.
 func newCluster(t testing.TB, partitions int32, opts ...kfake.Opt) *cluster {
 	t.Helper()
+	if simulated { // time stops when the test ends, but a solo client closes in the background
+		t.Cleanup(func() { time.Sleep(time.Minute) })
+	}
 	var network kfake.VirtualNetwork
 	port := 0
 	listen := func(string, string) (net.Listener, error) {
@@ -77,7 +97,7 @@ func newCluster(t testing.TB, partitions int32, opts ...kfake.Opt) *cluster {
 	return (&cluster{t: t, dial: network.DialContext}).start(partitions, append(opts, kfake.ListenFn(listen)))
 }
 
-// newTCPCluster is for benchmarks, and for suites with subtests, which testing/synctest doesn't allow.
+// newTCPCluster is for tests on real time.
 func newTCPCluster(t testing.TB, partitions int32, opts ...kfake.Opt) *cluster {
 	t.Helper()
 	return (&cluster{t: t, dial: new(net.Dialer).DialContext}).start(partitions, opts)
@@ -305,6 +325,14 @@ func (w *wires) cut(refused ...string) {
 func (w *wires) refuse() (restore func()) {
 	w.cut(w.c.ListenAddrs()...)
 	return func() { w.cut() }
+}
+
+func (w *wires) hang() (restore func()) {
+	w.hanging.Store(true)
+	return func() {
+		w.hanging.Store(false)
+		w.cut()
+	}
 }
 
 type wire struct {

@@ -14,13 +14,12 @@ import (
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
-	"github.com/idem-go/idem/internal/adapter/quarantinetest"
 )
 
 func TestDelivery(t *testing.T) {
-	t.Parallel()
+	simulateSuite(t)
 	idemtest.TestDelivery(t, func(t testing.TB) idemtest.Broker[*Delivery] {
-		c := newTCPCluster(t, 1)
+		c := newCluster(t, 1)
 		m := c.join(WithDeadLetterTopic(dead))
 		return idemtest.Broker[*Delivery]{
 			Publish: func(_ testing.TB, id string) { c.produce(0, "", id) },
@@ -40,9 +39,9 @@ func TestDelivery(t *testing.T) {
 }
 
 func TestDeliveryWithoutDeadLetters(t *testing.T) {
-	t.Parallel()
+	simulateSuite(t)
 	idemtest.TestDelivery(t, func(t testing.TB) idemtest.Broker[*Delivery] {
-		c := newTCPCluster(t, 1)
+		c := newCluster(t, 1)
 		m := c.join()
 		return idemtest.Broker[*Delivery]{
 			Publish:  func(_ testing.TB, id string) { c.produce(0, "", id) },
@@ -53,26 +52,50 @@ func TestDeliveryWithoutDeadLetters(t *testing.T) {
 }
 
 func TestConsumer(t *testing.T) {
+	simulateSuite(t)
+	idemtest.TestConsumer(t, newConsumer)
+}
+
+func TestRun(t *testing.T) {
 	t.Parallel()
-	idemtest.TestConsumer(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
-		c := newTCPCluster(t, 1)
-		wires := &wires{c: c}
-		return idemtest.Consumer[*Delivery]{
-			Publish: func(_ testing.TB, ids ...string) { c.produce(0, "", ids...) },
-			Run: func(ctx context.Context, r *Receiver, workers int) error {
-				return Run(ctx, c.opts(wires.dialer()), r, workers, WithID(HeaderID("id")))
-			},
-			Remaining:    func(testing.TB) int { return c.size(topic) - int(max(0, c.committed(0).Offset)) },
-			Disconnect:   func(testing.TB) func() { return wires.refuse() },
-			Misconfigure: func(t testing.TB) { require.NoError(t, c.DeleteTopic(topic)) },
-		}
-	})
+	for name, group := range map[string]func(*Delivery) string{"partition": nil, "key": ByKey, "custom": func(*Delivery) string { return "all" }} {
+		t.Run(name, func(t *testing.T) {
+			simulateSuite(t)
+			idemtest.TestRun(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
+				consumer := newConsumer(t)
+				run := consumer.Run
+				consumer.Run = func(ctx context.Context, r *Receiver, workers int) error {
+					if r.Group == nil {
+						r.Group = group
+					}
+					return run(ctx, r, workers)
+				}
+				return consumer
+			})
+		})
+	}
+}
+
+func newConsumer(t testing.TB) idemtest.Consumer[*Delivery] {
+	c := newCluster(t, 1)
+	wires := &wires{c: c}
+	return idemtest.Consumer[*Delivery]{
+		Publish:        func(_ testing.TB, ids ...string) { c.produce(0, "", ids...) },
+		PublishInOrder: func(_ testing.TB, ids ...string) { c.produce(0, "customer", ids...) },
+		Run: func(ctx context.Context, r *Receiver, workers int) error {
+			return Run(ctx, c.opts(wires.dialer()), r, workers, WithID(HeaderID("id")))
+		},
+		Remaining:    func(testing.TB) int { return c.size(topic) - int(max(0, c.committed(0).Offset)) },
+		Disconnect:   func(testing.TB) func() { return wires.refuse() },
+		Freeze:       func(testing.TB) func() { return wires.hang() },
+		Misconfigure: func(t testing.TB) { require.NoError(t, c.DeleteTopic(topic)) },
+	}
 }
 
 func TestPublisher(t *testing.T) {
-	t.Parallel()
+	simulateSuite(t)
 	idemtest.TestPublisher(t, func(t *testing.T) idemtest.PublisherSetup {
-		return newTCPCluster(t, 3, sizeLimit(10_000)).publisherSetup(nil)
+		return newCluster(t, 3, sizeLimit(10_000)).publisherSetup(nil)
 	})
 }
 
@@ -122,9 +145,9 @@ func TestFullDestination(t *testing.T) {
 }
 
 func TestPoison(t *testing.T) {
-	t.Parallel()
+	simulateSuite(t)
 	idemtest.TestPoison(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
-		c := newTCPCluster(t, 1)
+		c := newCluster(t, 1)
 		return idemtest.Consumer[*Delivery]{
 			Publish: func(_ testing.TB, ids ...string) { c.produce(0, "", ids...) },
 			Run: func(ctx context.Context, r *Receiver, workers int) error {
@@ -135,54 +158,51 @@ func TestPoison(t *testing.T) {
 	})
 }
 
+// Its checks cut the round trips of a redrive with a proxy, so they need TCP.
 func TestDeadLetters(t *testing.T) {
 	t.Parallel()
 	idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
-		c := newTCPCluster(t, 1, kfake.NumBrokers(1), kfake.SeedTopics(1, "forbidden"))
-		c.refuseWrites("forbidden", kerr.TopicAuthorizationFailed)
-		runAs := func(group string) func(context.Context, *Receiver, int) error {
-			return func(ctx context.Context, r *Receiver, workers int) error {
-				return Run(ctx, c.opts(kgo.ConsumerGroup(group)), r, workers, WithDeadLetterTopic(dead))
-			}
+		c := newTCPCluster(t, 1, kfake.NumBrokers(1))
+		setup := c.deadLetterSetup()
+		setup.Addr = c.ListenAddrs()[0]
+		setup.Via = func(_ testing.TB, proxy string) idemdlq.Queue {
+			return NewDeadLetters(c.client(kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) {
+				return c.dial(ctx, network, proxy)
+			})), dead, "")
 		}
-		return idemtest.DeadLetterSetup[*Delivery]{
-			Publish: func(_ testing.TB, body string, headers map[string]string) {
-				r := kgo.StringRecord(body)
-				for name, value := range headers {
-					r.Headers = append(r.Headers, newHeader(name, value))
-				}
-				c.write(r)
-			},
-			Run:        runAs(group),
-			RunOther:   runAs("shipping"),
-			Body:       func(d *Delivery) string { return string(d.Record().Value) },
-			Queue:      NewDeadLetters(c.producer, dead, ""),
-			Count:      func(testing.TB) int { return c.size(dead) },
-			Fill:       func(testing.TB) func() { return c.refuseWrites(dead, kerr.UnknownServerError) },
-			Unwritable: func(testing.TB) idemdlq.Queue { return NewDeadLetters(c.producer, dead, "forbidden") },
-			Missing:    NewDeadLetters(c.producer, "missing", topic),
-			Addr:       c.ListenAddrs()[0],
-			Via: func(_ testing.TB, proxy string) idemdlq.Queue {
-				return NewDeadLetters(c.client(kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) {
-					return c.dial(ctx, network, proxy)
-				})), dead, "")
-			},
-			RefusesSelection: true,
-		}
+		return setup
 	})
 }
 
-func TestQuarantine(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		c := newCluster(t, 1)
-		quarantinetest.Run(t, idemtest.DeadLetterSetup[*Delivery]{
-			Publish: func(_ testing.TB, body string, _ map[string]string) { c.write(kgo.StringRecord(body)) },
-			Run: func(ctx context.Context, r *Receiver, workers int) error {
-				return Run(ctx, c.opts(), r, workers, WithDeadLetterTopic(dead))
-			},
-			Body:  func(d *Delivery) string { return string(d.Record().Value) },
-			Queue: NewDeadLetters(c.producer, dead, ""),
-			Count: func(testing.TB) int { return c.size(dead) },
-		})
-	})
+func TestRedrive(t *testing.T) {
+	simulateSuite(t)
+	idemtest.TestRedrive(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] { return newCluster(t, 1).deadLetterSetup() })
+}
+
+func (c *cluster) deadLetterSetup() idemtest.DeadLetterSetup[*Delivery] {
+	require.NoError(c.t, c.CreateTopic("forbidden", 1, nil))
+	c.refuseWrites("forbidden", kerr.TopicAuthorizationFailed)
+	runAs := func(group string) func(context.Context, *Receiver, int) error {
+		return func(ctx context.Context, r *Receiver, workers int) error {
+			return Run(ctx, c.opts(kgo.ConsumerGroup(group)), r, workers, WithDeadLetterTopic(dead))
+		}
+	}
+	return idemtest.DeadLetterSetup[*Delivery]{
+		Publish: func(_ testing.TB, body string, headers map[string]string) {
+			r := kgo.StringRecord(body)
+			for name, value := range headers {
+				r.Headers = append(r.Headers, newHeader(name, value))
+			}
+			c.write(r)
+		},
+		Run:              runAs(group),
+		RunOther:         runAs("shipping"),
+		Body:             func(d *Delivery) string { return string(d.Record().Value) },
+		Queue:            NewDeadLetters(c.producer, dead, ""),
+		Count:            func(testing.TB) int { return c.size(dead) },
+		Fill:             func(testing.TB) func() { return c.refuseWrites(dead, kerr.UnknownServerError) },
+		Unwritable:       func(testing.TB) idemdlq.Queue { return NewDeadLetters(c.producer, dead, "forbidden") },
+		Missing:          NewDeadLetters(c.producer, "missing", topic),
+		RefusesSelection: true,
+	}
 }

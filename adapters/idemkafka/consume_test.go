@@ -10,9 +10,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/testkit"
@@ -144,29 +142,6 @@ func TestReadingAheadFollowsMaxUnsettled(t *testing.T) {
 	})
 }
 
-func TestAHandlersOwnRequeueKeepsTheOrder(t *testing.T) {
-	groups := map[string]func(*Delivery) string{"partition": nil, "key": ByKey, "custom": func(*Delivery) string { return "all" }}
-	simulateEach(t, groups, func(t *testing.T, group func(*Delivery) string) {
-		c, runs, r := newCluster(t, 1), runs{}, &Receiver{Group: group}
-		c.produce(0, "a", ids("", 5)...)
-		entered, release := make(chan struct{}), make(chan struct{})
-		r.Handle = func(ctx context.Context, d *Delivery) error {
-			if runs.add(idOf(d)) == 1 && d.offset() == 0 {
-				close(entered)
-				<-release
-				return d.Requeue(ctx, nil)
-			}
-			return nil
-		}
-		c.join().consume(r)
-		<-entered
-		testkit.Eventually(t, "the later records are to wait", func() bool { return r.Status().Waiting == 4 })
-		close(release)
-		c.waitForCommit(0, 5)
-		assert.Equal(t, []string{"0", "0", "1", "2", "3", "4"}, runs.Items())
-	})
-}
-
 func TestAPartitionThatHasStoppedIsLogged(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c, log := newCluster(t, 1), &testkit.Log{}
@@ -241,24 +216,6 @@ func TestDeadLettersTellWhy(t *testing.T) {
 	})
 }
 
-func TestADeadLetterThatCannotBeWrittenStays(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		c, runs := newCluster(t, 1), runs{}
-		c.produce(0, "", "poison")
-		refused := c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: dead, Count: -1})
-		c.join(WithDeadLetterTopic(dead)).consume(&Receiver{MaxAttempts: 1, Handle: func(_ context.Context, d *Delivery) error {
-			runs.add(idOf(d))
-			return errHandler
-		}})
-		testkit.Eventually(t, "the rejection is to be repeated", func() bool { return refused.Hits() >= 3 })
-		assert.Equal(t, int64(-1), c.committed(0).Offset)
-		refused.Remove()
-		c.waitForCommit(0, 1)
-		assert.Len(t, c.deadLetters(1), 1)
-		assert.Equal(t, 1, runs.of("poison"))
-	})
-}
-
 func TestCopiesRunOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c, runs := newCluster(t, 3), runs{}
@@ -278,25 +235,6 @@ func TestCopiesRunOnce(t *testing.T) {
 		}
 		assert.Equal(t, 2, runs.of("a"))
 		assert.Equal(t, 2, runs.of("b"))
-	})
-}
-
-func TestARequeuedRecordKeepsItsPlace(t *testing.T) {
-	simulateEach(t, map[string]func(*Delivery) string{"partition": nil, "key": ByKey}, func(t *testing.T, group func(*Delivery) string) {
-		c, runs := newCluster(t, 1), runs{}
-		c.produce(0, "a", ids("a", 30)...)
-		c.join().consume(&Receiver{Group: group, Handle: func(_ context.Context, d *Delivery) error {
-			if runs.add(idOf(d)) == 1 && d.offset()%10 == 3 {
-				return idem.WithOutcome(errHandler, idem.Requeue)
-			}
-			return nil
-		}})
-		c.waitForCommit(0, 30)
-		want := ids("a", 30)
-		for _, i := range []int{23, 13, 3} {
-			want = slices.Insert(want, i, want[i])
-		}
-		assert.Equal(t, want, runs.Items())
 	})
 }
 

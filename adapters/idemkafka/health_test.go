@@ -80,7 +80,7 @@ func TestWhatMayPassIsLoggedAndShowsInTheStatus(t *testing.T) {
 		}))},
 		"hanging brokers": {"no broker has responded", nil, func(c *cluster) []kgo.Opt {
 			wires := &wires{c: c}
-			wires.hanging.Store(true)
+			wires.hang()
 			return []kgo.Opt{wires.dialer()}
 		}},
 		"unreachable leader": {"the leader of orders/0", nil, func(c *cluster) []kgo.Opt {
@@ -209,7 +209,7 @@ func TestRunStopsWhileTheBrokersHang(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		r := &Receiver{Logger: warnings(log), Handle: func(context.Context, *Delivery) error {
-			wires.hanging.Store(true)
+			wires.hang()
 			stop()
 			return nil
 		}}

@@ -2,7 +2,6 @@ package idemkafka
 
 import (
 	"bytes"
-	"context"
 	"slices"
 	"strings"
 	"testing"
@@ -99,7 +98,7 @@ func TestRedriveChangesTheCodecOnlyIfTheBrokerRefusesTheSize(t *testing.T) {
 		"too large":            {kgo.NoCompression(), make([]byte, 60_000), kgo.CodecGzip},
 		"beyond gzip's window": {kgo.NoCompression(), bytes.Repeat(noise(40_000), 2), kgo.CodecZstd},
 	}, func(t *testing.T, tt codecs) {
-		c := newCluster(t, 1)
+		c := newTCPCluster(t, 1)
 		require.NoError(t, c.CreateTopic("small", 1, map[string]string{"max.message.bytes": "50000"}))
 		c.write(&kgo.Record{Topic: dead, Value: tt.value})
 		c.producer = c.client(kgo.ProducerBatchCompression(tt.client))
@@ -176,19 +175,6 @@ func TestRedriveGoesOnWhenAnotherHasDeletedItsRecords(t *testing.T) {
 		})
 		require.NoError(t, err)
 		assert.Equal(t, []string{"a", "c"}, c.values(dead))
-	})
-}
-
-func TestACanceledRedriveDeletesWhatItHasMoved(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		c := newCluster(t, 1)
-		c.produce(0, "", "a", "b")
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		_, err := NewDeadLetters(c.producer, topic, dead).Redrive(ctx, idemdlq.Filter{}, func(idemdlq.Letter) { cancel() })
-		require.ErrorIs(t, err, context.Canceled)
-		assert.Equal(t, []string{"a"}, c.values(dead))
-		assert.Equal(t, []string{"b"}, c.values(topic))
 	})
 }
 

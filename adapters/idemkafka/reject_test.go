@@ -55,7 +55,7 @@ func TestWhatFittedItsTopicFitsTheDeadLettersAndBack(t *testing.T) {
 		"room for the origin":    {2000, noise(2000 - overhead - 30), 2, true},
 		"no room":                {2000, noise(2000 - overhead), 1, true},
 	}, func(t *testing.T, tt sizes) {
-		c, runs, log := newCluster(t, 1, sizeLimit(tt.limit)), runs{}, &testkit.Log{}
+		c, runs, log := newTCPCluster(t, 1, sizeLimit(tt.limit)), runs{}, &testkit.Log{}
 		producer := c.client(kgo.DefaultProduceTopic(topic), kgo.ProducerBatchMaxBytes(4<<20))
 		require.NoError(t, producer.ProduceSync(t.Context(), withID("big", tt.value)).FirstErr())
 		c.produce(0, "", "good")
