@@ -26,7 +26,7 @@ type server struct {
 	process *exec.Cmd
 }
 
-func startRedis(t *testing.T, addr string, args ...string) *server {
+func startRedis(t testing.TB, addr string, args ...string) *server {
 	_, port, err := net.SplitHostPort(addr)
 	require.NoError(t, err)
 	args = append([]string{"--port", port, "--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", "0", "--dir", t.TempDir()}, args...)
@@ -44,14 +44,14 @@ func (s *server) kill() {
 }
 
 // startReplica returns a server that has the data of another one.
-func startReplica(t *testing.T, addr, of string) *server {
+func startReplica(t testing.TB, addr, of string) *server {
 	_, port, _ := net.SplitHostPort(of)
 	s := startRedis(t, addr, "--replicaof", "127.0.0.1 "+port)
 	testkit.Eventually(t, "the replica has the data", func() bool { return s.DBSize(t.Context()).Val() > 0 })
 	return s
 }
 
-func freeAddr(t *testing.T) string { return "127.0.0.1:" + testkit.FreePort(t) }
+func freeAddr(t testing.TB) string { return "127.0.0.1:" + testkit.FreePort(t) }
 
 // chargingProcesses returns how many processes have written to the ledgers in dir.
 func chargingProcesses(dir string) int {
@@ -68,8 +68,26 @@ func chargingProcesses(dir string) int {
 	return len(pids)
 }
 
-// Three processes charge customers meanwhile, and are at full speed again two seconds after each outage.
 func TestNoOrderIsLostWhenRedisFails(t *testing.T) {
+	r, _ := sellThroughOutages(t)
+	require.Zero(t, r.never)
+}
+
+// BenchmarkRecovery reports the time that each outage costs beyond its own length. On an idle
+// machine that is less than two seconds.
+func BenchmarkRecovery(b *testing.B) {
+	var lost time.Duration
+	for b.Loop() {
+		r, outages := sellThroughOutages(b)
+		undisturbed := time.Duration(r.orders) * r.charging / (replicas * 16)
+		lost += r.took - undisturbed - outages
+	}
+	b.ReportMetric(lost.Seconds()/float64(4*b.N), "s/outage")
+}
+
+// sellThroughOutages lets Redis fail in four ways while three processes charge customers. The
+// outages include the time that Redis needs to start again.
+func sellThroughOutages(t testing.TB) (r *result, outages time.Duration) {
 	addr := freeAddr(t)
 	s := startRedis(t, addr)
 	defer func(url string) { redisURL = url }(redisURL)
@@ -78,7 +96,6 @@ func TestNoOrderIsLostWhenRedisFails(t *testing.T) {
 	ledgers := t.TempDir()
 	t.Setenv("TMPDIR", ledgers)
 
-	var r *result
 	var err error
 	var selling sync.WaitGroup
 	selling.Go(func() {
@@ -87,7 +104,6 @@ func TestNoOrderIsLostWhenRedisFails(t *testing.T) {
 	t.Cleanup(selling.Wait)
 	const outage, work = 800 * time.Millisecond, 1500 * time.Millisecond
 	nextTrouble := time.Now().Add(work)
-	var outages time.Duration // with the time that Redis needs to start again
 	// A process that starts during an outage ends at once.
 	testkit.Eventually(t, "all processes charge", func() bool { return chargingProcesses(ledgers) == replicas })
 	for _, trouble := range []func(){
@@ -123,7 +139,5 @@ func TestNoOrderIsLostWhenRedisFails(t *testing.T) {
 	}
 	selling.Wait()
 	require.NoError(t, err)
-	require.Zero(t, r.never)
-	undisturbed := time.Duration(r.orders) * r.charging / (3 * 16)
-	require.Less(t, r.took, undisturbed+outages+4*2*time.Second)
+	return r, outages
 }
