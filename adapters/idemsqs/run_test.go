@@ -168,6 +168,17 @@ func TestADeliveryThatCannotBeExtendedIsLost(t *testing.T) {
 	})
 }
 
+func TestADeliveryIsLostWhenAnotherConsumerHasItsMessage(t *testing.T) {
+	inBubble(t, "orders", func(t *testing.T, q *queue) {
+		q.publish("a")
+		d := q.next(q.source())
+		q.messages[0].ReceiptHandle = "another"
+		time.Sleep(10 * time.Second) // of 30
+		require.Zero(t, d.Extend(t.Context()))
+		require.True(t, d.Lost())
+	})
+}
+
 func TestADeliveryIsLostWhenItsExtensionComesTooLate(t *testing.T) {
 	inBubble(t, "orders", func(t *testing.T, q *queue) {
 		q.publish("a")
