@@ -495,7 +495,7 @@ func TestAfterAnOutageCompletionsComeFirst(t *testing.T) {
 // Whenever the handlers return and the copies come, the completions are stored first, although
 // their process connects a second later than the other.
 func TestAfterAnOutageNothingRunsTwice(t *testing.T) {
-	for range 100 {
+	for range testkit.ByTier(20, 10, 100) {
 		synctest.Test(t, func(t *testing.T) {
 			late := newSharedStore()
 			s := &sharedStore{Memory: late.Memory}

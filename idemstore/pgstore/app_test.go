@@ -33,29 +33,41 @@ type app struct {
 // newApp returns an app whose pool is changed by the functions.
 func newApp(t testing.TB, change ...func(*pgxpool.Config)) *app {
 	t.Helper()
-	return newAppAt(t, testkit.Postgres.URL(), pgtest.Schema(t), change...)
-}
-
-func newAppAt(t testing.TB, dsn, schema string, change ...func(*pgxpool.Config)) *app {
-	t.Helper()
+	dsn, schema := testkit.Postgres.URL(), pgtest.Schema(t)
 	a := &app{t: t, admin: pgtest.Pool(t, dsn, pgtest.Param("search_path", schema))}
-	require.NoError(t, New(a.admin, WithSchema(schema)).Migrate(t.Context()))
-	a.exec("CREATE TABLE payments (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, note text)")
 	a.Store = New(pgtest.Pool(t, dsn, change...), WithSchema(schema))
 	a.Runner = a.InTx(pgx.TxOptions{})
+	require.NoError(t, New(sharedPool, WithSchema(schema)).Migrate(t.Context()))
+	a.exec("CREATE TABLE payments (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, note text)")
 	return a
+}
+
+// inSchema lends a connection of sharedPool whose search path is the app's schema.
+func (a *app) inSchema(use func(context.Context, *pgxpool.Conn) error) {
+	a.t.Helper()
+	ctx := context.Background()
+	require.NoError(a.t, sharedPool.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
+		if _, err := conn.Exec(ctx, "SET search_path = "+a.schema); err != nil {
+			return err
+		}
+		return use(ctx, conn)
+	}))
 }
 
 // exec runs SQL on a connection that isn't the service's.
 func (a *app) exec(sql string, args ...any) {
 	a.t.Helper()
-	_, err := a.admin.Exec(context.Background(), sql, args...)
-	require.NoError(a.t, err)
+	a.inSchema(func(ctx context.Context, conn *pgxpool.Conn) error {
+		_, err := conn.Exec(ctx, sql, args...)
+		return err
+	})
 }
 
 func (a *app) count(from string, args ...any) (n int) {
 	a.t.Helper()
-	require.NoError(a.t, a.admin.QueryRow(context.Background(), "SELECT count(*) FROM "+from, args...).Scan(&n))
+	a.inSchema(func(ctx context.Context, conn *pgxpool.Conn) error {
+		return conn.QueryRow(ctx, "SELECT count(*) FROM "+from, args...).Scan(&n)
+	})
 	return n
 }
 

@@ -118,15 +118,6 @@ func completing(w claimWrite) claimWrite {
 // commits counts the transactions that wrote the rows of the table.
 func (a *app) commits() int { return a.count("(SELECT DISTINCT xmin::text FROM idem_claims) t") }
 
-func inEachWay(t *testing.T, test func(*testing.T, func(*pgxpool.Config))) {
-	for name, way := range ways {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(t, way(t))
-		})
-	}
-}
-
 func TestGroupsKeepTheContractOfAStore(t *testing.T) {
 	inEachWay(t, func(t *testing.T, way func(*pgxpool.Config)) {
 		s := alwaysGroup(newApp(t, way).Store)

@@ -15,19 +15,18 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
-	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
 func TestInboxAndOnce(t *testing.T) {
 	t.Parallel()
-	schema, proxy := pgtest.Schema(t), testproxy.New(t, pgtest.Addr())
-	a := newAppAt(t, testkit.Postgres.URL(), schema, func(cfg *pgxpool.Config) {
+	proxy := testproxy.New(t, pgtest.Addr())
+	a := newApp(t, func(cfg *pgxpool.Config) {
 		cfg.ConnConfig.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", proxy.Addr())
 		}
 	})
-	store := New(a.pool, WithSchema(schema), WithWindow(inboxtest.Window))
+	store := New(a.pool, WithSchema(a.schema), WithWindow(inboxtest.Window))
 	inboxtest.Run(t, inboxtest.Database{
 		Store:       store,
 		Runner:      store.InTx(pgx.TxOptions{}),

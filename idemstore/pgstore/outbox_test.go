@@ -45,7 +45,10 @@ func TestOutbox(t *testing.T) {
 		suite(t, pgtest.MaxConns(1), pgtest.Mode(pgx.QueryExecModeSimpleProtocol))
 	})
 	t.Run("pgbouncer", func(t *testing.T) { suite(t, pgtest.Bouncer(t), pgtest.Mode(pgx.QueryExecModeExec)) })
-	t.Run("serializable", func(t *testing.T) { suite(t, pgtest.Param("default_transaction_isolation", "serializable")) })
+	t.Run("serializable", func(t *testing.T) {
+		testkit.Long(t)
+		suite(t, pgtest.Param("default_transaction_isolation", "serializable"))
+	})
 }
 
 func TestOutboxMigrateCreatesAnySchema(t *testing.T) {
@@ -141,6 +144,7 @@ func TestOutboxCachesNoPlanOfAnIdleTable(t *testing.T) {
 
 // With the statistics of an emptied table, reading a whole index looks as cheap as a lookup.
 func TestOutboxDeletesByPrimaryKeyAfterAVacuum(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	ctx := t.Context()
 	store, _ := newOutboxStore(t, pgtest.MaxConns(1))
@@ -170,6 +174,7 @@ func (s *outboxStatements) TraceQueryStart(ctx context.Context, _ *pgx.Conn, dat
 func (*outboxStatements) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
 
 func TestOutboxReadsARunNotTheBacklog(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	var sent outboxStatements
 	store, outbox := newOutboxStore(t, func(c *pgxpool.Config) { c.ConnConfig.Tracer = &sent })

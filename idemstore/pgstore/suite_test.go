@@ -3,6 +3,8 @@ package pgstore
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"testing"
 
@@ -33,15 +35,24 @@ var ways = map[string]func(t *testing.T) func(*pgxpool.Config){
 	},
 }
 
-func TestStore(t *testing.T) {
-	for name, way := range ways {
+// inEachWay runs a test in parallel subtests. The quick tiers divide the ways between them.
+func inEachWay(t *testing.T, test func(*testing.T, func(*pgxpool.Config))) {
+	t.Parallel()
+	short, race := []string{"directly", "through pgbouncer"}, []string{"repeatable read", "serializable", "simple protocol"}
+	for _, name := range testkit.ByTier(short, race, slices.Collect(maps.Keys(ways))) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			a := newApp(t, way(t))
-			idemtest.TestStore(t, func(*testing.T) idemstore.Store { return a.Store })
-			idemtest.TestInspector(t, func(*testing.T) idemstore.Inspector { return a.Store })
+			test(t, ways[name](t))
 		})
 	}
+}
+
+func TestStore(t *testing.T) {
+	inEachWay(t, func(t *testing.T, way func(*pgxpool.Config)) {
+		a := newApp(t, way)
+		idemtest.TestStore(t, func(*testing.T) idemstore.Store { return a.Store })
+		idemtest.TestInspector(t, func(*testing.T) idemstore.Inspector { return a.Store })
+	})
 }
 
 // withoutStatistics keeps the planner from learning that the table has only a page or two. It would
@@ -49,14 +60,11 @@ func TestStore(t *testing.T) {
 const withoutStatistics = "ALTER TABLE idem_claims SET (autovacuum_enabled = false)"
 
 func TestInTx(t *testing.T) {
-	for name, way := range ways {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			a := newApp(t, way(t))
-			a.exec(withoutStatistics)
-			idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return a.Runner })
-		})
-	}
+	inEachWay(t, func(t *testing.T, way func(*pgxpool.Config)) {
+		a := newApp(t, way)
+		a.exec(withoutStatistics)
+		idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return a.Runner })
+	})
 }
 
 // TestClaimFirstOnPostgres is the other Runner, on this store.

@@ -73,7 +73,7 @@ func (b *backend) sweepAll(t *testing.T) {
 // round trips only, shifted by offset so that the scenarios of a backend try different ones.
 func (b *backend) sweep(t *testing.T, s scenario, trips, offset int) {
 	require.Positive(t, trips)
-	stride := min(testkit.ByTier(6, 6, 1), trips)
+	stride := min(testkit.ByTier(8, 8, 1), trips)
 	var cases sync.WaitGroup
 	var ran, missed atomic.Int64
 	for n := 1; n <= trips; n++ {

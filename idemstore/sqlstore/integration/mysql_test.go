@@ -130,6 +130,7 @@ func TestPoolWithoutAutocommit(t *testing.T) {
 // TestReplicasSweepAtOnce: deletions deadlock neither with one another, nor with claims that take
 // expired rows over.
 func TestReplicasSweepAtOnce(t *testing.T) {
+	testkit.Slow(t) // a deadlock would show only by luck
 	t.Parallel()
 	a := newApp(t, databases[1])
 	ids := make([]idem.Identity, 9000)

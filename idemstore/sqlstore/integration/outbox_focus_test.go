@@ -91,6 +91,7 @@ func TestOutboxRunHasNoGapAtALargeMessage(t *testing.T) {
 func TestOutboxFetchesTheMostRunsAtOnce(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, d database) {
+		spareSQLite(t, d.dialect)
 		db := d.open(t)
 		// Under the race detector, SQLite computes for seconds to fetch them.
 		outbox, focus := New(db, d.dialect, WithCallTimeout(3*time.Minute)).Outbox(t.Name()), &idemoutbox.Focus{Depth: 100}

@@ -86,6 +86,7 @@ func TestOutbox(t *testing.T) {
 func TestOutboxWithOneConnection(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, d database) {
+		spareSQLite(t, d.dialect)
 		db := d.open(t)
 		db.SetMaxOpenConns(1)
 		outboxSuite(t, db, d.dialect)
@@ -93,6 +94,7 @@ func TestOutboxWithOneConnection(t *testing.T) {
 }
 
 func TestOutboxWithUnusualMySQLSessions(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	isolation := "transaction_isolation"
 	if _, err := openMySQL(t, nil).ExecContext(t.Context(), "DO @@"+isolation); err != nil {
@@ -111,6 +113,7 @@ func TestOutboxWithUnusualMySQLSessions(t *testing.T) {
 }
 
 func TestOutboxOnMySQLReadsAPageNotTheBacklog(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	for _, keys := range []int{20, 400, 4000} {
 		ctx, db := t.Context(), openMySQL(t, nil)

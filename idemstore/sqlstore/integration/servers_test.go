@@ -49,6 +49,14 @@ func each(t *testing.T, test func(t *testing.T, d database)) {
 	}
 }
 
+// spareSQLite leaves a test that computes much on SQLite to the other tiers than that of the race
+// detector, which makes SQLite ten times as slow.
+func spareSQLite(t *testing.T, dialect Dialect) {
+	if nameOf(dialect) == "SQLite" && testkit.ByTier(false, true, false) {
+		t.Skip("runs with -short, and with -tags slow")
+	}
+}
+
 // openPostgres returns a pool whose tables are in a schema of the test's.
 func openPostgres(t *testing.T) *sql.DB { return openPostgresWith(t, func(*pgx.ConnConfig) {}) }
 

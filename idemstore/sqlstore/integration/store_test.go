@@ -153,6 +153,7 @@ func TestCopiesAtOnce(t *testing.T) {
 
 // TestSQLiteWithoutWAL has readers and writers lock each other out.
 func TestSQLiteWithoutWAL(t *testing.T) {
+	spareSQLite(t, SQLite)
 	db := openFile(t, filepath.Join(t.TempDir(), "test.db"), url.Values{"_busy_timeout": {"30000"}, "_txlock": {"immediate"}})
 	a := newAppOn(t, db, SQLite)
 	idemtest.TestStore(t, func(*testing.T) idemstore.Store { return a.Store })
@@ -162,6 +163,7 @@ func TestSQLiteWithoutWAL(t *testing.T) {
 
 // TestStricterIsolation: the store's own statements are retried after a conflict.
 func TestStricterIsolation(t *testing.T) {
+	testkit.Long(t)
 	t.Parallel()
 	for _, level := range []string{"repeatable read", "serializable"} {
 		t.Run(level, func(t *testing.T) {
