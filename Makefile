@@ -163,7 +163,7 @@ bench-short: $(bench-services) ## try make bench with tiny runs; changes no file
 
 .PHONY: bench-smoke
 bench-smoke: ## run every benchmark for a moment
-	go test -vet=off -tags synctests -run '^$$' -bench . -benchtime 10x -short $(call packages-with,Benchmark)
+	go test -vet=off -run '^$$' -bench . -benchtime 10x -short $(call packages-with,Benchmark)
 
 ## Tools
 
