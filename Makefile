@@ -40,13 +40,16 @@ test-race: services $(gotestsum) ## the same without -short, under the race dete
 # Each word is one round of tests, on the servers that + joins.
 SERVERS ?= rabbitmq4+mysql9+redis6+moto+kcat+nats210 postgres+mysql8+valkey+nats
 
-.PHONY: test-servers
+.PHONY: test-servers test-slow-servers
 test-servers: export GO_TEST = $(go-test) -short $(TESTFLAGS)
-test-servers: services $(gotestsum) ## make test on other versions of the servers; needs micromamba
+test-servers: ## make test on other versions of the servers; needs micromamba
+test-slow-servers: export GO_TEST = $(go-test),slow -p 2 -timeout 60m -skip 'Soak|^TestFaultSweep$$' $(TESTFLAGS)
+test-slow-servers: ## the same with the long and slow tests, except the soaks and the fault sweep
+test-servers test-slow-servers: services $(gotestsum)
 	@for round in $(SERVERS); do scripts/servers test $$(echo $$round | tr + ' ') || exit; done
 
 .PHONY: test-slow
-test-slow: test-slow-go narrow mutants test-released ## the slow tier: test-slow-go, narrow, mutants, test-released
+test-slow: test-slow-go test-slow-servers narrow mutants test-released ## the slow tier: test-slow-go, test-slow-servers, narrow, mutants, test-released
 
 # SOAK is how long each soak test lasts.
 SOAK ?= 2m
@@ -100,7 +103,7 @@ quickstart: ## run the first example
 ## Checks
 
 .PHONY: check
-check: modules fmt docs-check api-check vet lint ## all checks that run nothing
+check: modules fmt docs-check mutants-check api-check vet lint ## all checks that run nothing
 
 .PHONY: modules
 modules: ## check that go.work names every module
@@ -122,6 +125,10 @@ lint: $(golangci-lint) ## golangci-lint, every module
 .PHONY: docs-check
 docs-check: ## check the Go code and the links of all Markdown files, or of FILES
 	@go run ./test/tools/docscheck $(FILES)
+
+.PHONY: mutants-check
+mutants-check: ## check that each mutant still applies to the code
+	@go run ./test/tools/mutants -check $(LISTS)
 
 .PHONY: api-check
 api-check: $(apidiff) ## compare the API with each release, and build its modules, or MODULES, with today's root

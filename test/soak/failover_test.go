@@ -31,7 +31,7 @@ import (
 func TestSoakRabbitMQCluster(t *testing.T) {
 	home := os.Getenv("IDEM_RABBITMQ4_HOME")
 	if home == "" {
-		t.Skip("IDEM_RABBITMQ4_HOME is not set; make soak sets it")
+		t.Skip("IDEM_RABBITMQ4_HOME is not set; make test-slow sets it")
 	}
 	lasts, err := time.ParseDuration(cmp.Or(os.Getenv("IDEM_SOAK"), "10m"))
 	require.NoError(t, err)

@@ -30,7 +30,7 @@ import (
 func TestSoakRestrictedRabbitMQ(t *testing.T) {
 	home := os.Getenv("IDEM_RABBITMQ4_HOME")
 	if home == "" {
-		t.Skip("IDEM_RABBITMQ4_HOME is not set; make soak sets it")
+		t.Skip("IDEM_RABBITMQ4_HOME is not set; make test-slow sets it")
 	}
 	n := startCluster(t, home).nodes[0]
 	for name, check := range map[string]func(restricted){
