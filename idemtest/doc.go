@@ -2,5 +2,6 @@
 // for a database, and [TestHandler] finds writes outside the transaction. See docs/testing.md.
 //
 // Authors of guards, adapters, publishers, dead-letter queues, stores and runners test them with
-// the other functions, against the promises of their interfaces.
+// the other functions, against the promises of their interfaces. With go test -short these suites
+// use fewer messages and rounds, and wait less for what must not happen, so they can miss a fault.
 package idemtest
