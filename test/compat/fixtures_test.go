@@ -2,7 +2,7 @@
 //
 // Each folder of testdata was written by the release it is named after: scripts/compat
 // runs these tests with -record in that release's source tree. Never edit a fixture.
-// command.json is for a test of cmd/idem.
+// One that equals an earlier release's is left out. command.json is for a test of cmd/idem.
 package compat
 
 import (
