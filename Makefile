@@ -25,7 +25,7 @@ packages-with = $(sort $(dir $(shell grep -rl --include='*_test.go' --exclude-di
 
 .PHONY: help
 help: ## list the targets
-	@sed -n 's/^\([a-z][a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
+	@sed -n 's/^\([a-z][a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
 
 ## Tests
 
