@@ -102,20 +102,7 @@ func (q *queue) empty() {
 
 // run runs r until the test ends, or until stop, which returns the error of Run.
 func (q *queue) run(r *Receiver, dial func() (*amqp.Connection, error), opts ...Option) (stop func() error) {
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan struct{})
-	var err error
-	go func() {
-		defer close(done)
-		err = Run(ctx, dial, q.name, r, 4, opts...)
-	}()
-	stop = func() error {
-		cancel()
-		<-done
-		return err
-	}
-	q.Cleanup(func() { _ = stop() })
-	return stop
+	return testkit.Start(q, func(ctx context.Context) error { return Run(ctx, dial, q.name, r, 4, opts...) })
 }
 
 // books is a guarded receiver with a record of what its handler did.

@@ -2,6 +2,7 @@ package idemkafka
 
 import (
 	"bytes"
+	"context"
 	"slices"
 	"strings"
 	"testing"
@@ -175,6 +176,19 @@ func TestRedriveGoesOnWhenAnotherHasDeletedItsRecords(t *testing.T) {
 		})
 		require.NoError(t, err)
 		assert.Equal(t, []string{"a", "c"}, c.values(dead))
+	})
+}
+
+func TestACanceledRedriveDeletesWhatItHasMoved(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.produce(0, "", "a", "b")
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		_, err := NewDeadLetters(c.producer, topic, dead).Redrive(ctx, idemdlq.Filter{}, func(idemdlq.Letter) { cancel() })
+		require.ErrorIs(t, err, context.Canceled)
+		assert.Equal(t, []string{"a"}, c.values(dead))
+		assert.Equal(t, []string{"b"}, c.values(topic))
 	})
 }
 

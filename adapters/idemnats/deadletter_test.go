@@ -162,6 +162,22 @@ func TestARedriveKeepsThePublishersHeaders(t *testing.T) {
 	}
 }
 
+func TestACancelledRedriveLeavesNoMessageInBothStreams(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t)
+	dead, option := q.createDeadLetters()
+	s := q.source(option)
+	for _, id := range []string{"a", "b"} {
+		q.publish(id)
+		require.NoError(t, q.next(s).Reject(t.Context(), errHandler))
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	moved, err := Redrive(ctx, afterPublish{q.js, cancel}, q.deadPrefix())
+	require.ErrorIs(t, err, context.Canceled)
+	require.Equal(t, 1, moved)
+	require.Equal(t, 1, q.length(dead))
+}
+
 // afterPublish calls a function after each publish.
 type afterPublish struct {
 	jetstream.JetStream

@@ -163,20 +163,7 @@ func (q *queue) run(r *Receiver, opts ...Option) (stop func() error) {
 }
 
 func (q *queue) runOn(js jetstream.JetStream, r *Receiver, workers int, opts ...Option) (stop func() error) {
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan struct{})
-	var err error
-	go func() {
-		defer close(done)
-		err = Run(ctx, js, q.name, consumerName, r, workers, opts...)
-	}()
-	stop = func() error {
-		cancel()
-		<-done
-		return err
-	}
-	q.Cleanup(func() { _ = stop() })
-	return stop
+	return testkit.Start(q, func(ctx context.Context) error { return Run(ctx, js, q.name, consumerName, r, workers, opts...) })
 }
 
 func (q *queue) info() *jetstream.ConsumerInfo {

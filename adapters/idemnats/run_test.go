@@ -2,9 +2,6 @@ package idemnats
 
 import (
 	"context"
-	"errors"
-	"net"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -90,42 +87,22 @@ func TestRunEndsWhenItCannotGoOn(t *testing.T) {
 	}
 }
 
-// link is the way to the server, which can be cut.
-type link struct{ down atomic.Bool }
-
-func (l *link) Dial(network, address string) (net.Conn, error) {
-	if l.down.Load() {
-		return nil, errors.New("the test has cut the connection")
-	}
-	return net.Dial(network, address)
-}
-
-func (l *link) cut(t testing.TB, conn *nats.Conn) {
-	t.Helper()
-	l.down.Store(true)
-	require.NoError(t, conn.ForceReconnect())
-}
-
-func (l *link) connect(t testing.TB) jetstream.JetStream {
-	return connect(t, nats.SetCustomDialer(l), nats.MaxReconnects(-1), nats.ReconnectWait(10*time.Millisecond))
-}
-
 // Without a connection, the client takes what it is to send, and sends it much later.
 func TestADeliveryIsLostWhenTheServerDoesNotConfirmItsExtension(t *testing.T) {
 	t.Parallel()
-	q, l := newQueue(t, withAckWait(time.Second)), &link{}
-	js := l.connect(t)
+	q := newQueue(t, withAckWait(time.Second))
+	proxy, js := q.connectByProxy()
 	s := q.sourceOn(js)
 	q.publish("a")
 	d := q.next(s)
-	l.cut(t, js.Conn())
+	proxy.Refuse()
 	for next := d.Extend(t.Context()); next > 0; next = d.Extend(t.Context()) {
 		<-time.After(next)
 	}
 	require.True(t, d.Lost())
 	require.Equal(t, idem.Unsettled, d.Settled())
-	l.down.Store(false)
-	require.NoError(t, js.Conn().Flush())
+	proxy.Restore()
+	testkit.Eventually(t, "the client has reconnected", func() bool { return js.Conn().Flush() == nil })
 	require.Zero(t, d.Extend(t.Context()))
 	require.True(t, d.Lost(), "after the reconnect")
 }

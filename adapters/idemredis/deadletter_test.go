@@ -43,17 +43,6 @@ func TestFieldsSurviveManyRedrives(t *testing.T) {
 	s.redrive(0)
 }
 
-func TestRedriveKeepsWhatIsNotAdded(t *testing.T) {
-	s := newScene(t)
-	s.publish("a")
-	require.NoError(t, s.next(s.source(long), "a").Reject(t.Context(), nil))
-	_, err := Redrive(t.Context(), s.rdb, s.dead(), s.stream+"-misspelt")
-	require.ErrorContains(t, err, `-misspelt" doesn't exist`)
-	_, err = Redrive(t.Context(), s.rdb, s.dead(), s.dead())
-	require.ErrorIs(t, err, idem.ErrInvalidOption)
-	require.Equal(t, []string{"a"}, s.deadLetters())
-}
-
 func TestADeletedEntryIsStillHandled(t *testing.T) {
 	t.Parallel()
 	deleteStream := func(s *scene) { assert.NoError(s, s.rdb.Del(s.Context(), s.stream).Err()) }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
@@ -143,16 +144,8 @@ func (s *scene) claimElsewhere() {
 
 // consume runs a Receiver until the test ends, or until stop is called.
 func (s *scene) consume(r *Receiver, src *source) (stop func()) {
-	s.Helper()
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- src.run(ctx, r, 4) }()
-	stop = sync.OnceFunc(func() {
-		cancel()
-		if err := <-done; err != nil {
-			s.Errorf("Consume: %v", err)
-		}
-	})
+	result := testkit.Start(s, func(ctx context.Context) error { return src.run(ctx, r, 4) })
+	stop = func() { assert.NoError(s, result()) }
 	s.Cleanup(stop)
 	return stop
 }
@@ -192,13 +185,10 @@ func RunExample(t *testing.T, consume func(context.Context, redis.UniversalClien
 	for range 2 {
 		last = s.add("event_id", "a", "order", "7")
 	}
-	ctx, stop := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() { done <- consume(ctx, s.rdb, s.stream) }()
+	stop := testkit.Start(t, func(ctx context.Context) error { return consume(ctx, s.rdb, s.stream) })
 	testkit.Eventually(s, "both are acknowledged", func() bool {
 		groups, err := s.rdb.XInfoGroups(t.Context(), s.stream).Result()
 		return err == nil && groups[0].LastDeliveredID == last && groups[0].Pending == 0
 	})
-	stop()
-	require.NoError(t, <-done)
+	require.NoError(t, stop())
 }

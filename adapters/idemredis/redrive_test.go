@@ -1,6 +1,7 @@
 package idemredis
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
 )
@@ -53,6 +55,10 @@ func TestAMistypedStreamIsAnError(t *testing.T) {
 	require.ErrorIs(t, err, ErrNoDeadLetterStream)
 
 	s.reject("order", "a")
+	_, err = Redrive(t.Context(), s.rdb, s.dead(), s.stream+"-misspelt")
+	require.ErrorContains(t, err, `-misspelt" doesn't exist`)
+	_, err = Redrive(t.Context(), s.rdb, s.dead(), s.dead())
+	require.ErrorIs(t, err, idem.ErrInvalidOption)
 	s.redrive(1)
 	s.redrive(0)
 	_, err = Redrive(t.Context(), s.rdb, s.dead(), s.stream+"-misspelt")
@@ -61,13 +67,20 @@ func TestAMistypedStreamIsAnError(t *testing.T) {
 }
 
 // The script deletes only what it has added.
-func TestARedriveWhoseStreamIsDeletedKeepsTheRest(t *testing.T) {
-	s := newScene(t)
-	s.addDeadLetters("a", "b")
-	moved, err := NewDeadLetters(s.rdb, s.dead(), s.stream).Redrive(t.Context(), idemdlq.Filter{}, func(idemdlq.Letter) { s.rdb.Del(t.Context(), s.stream) })
-	require.ErrorContains(t, err, "doesn't exist")
-	require.Equal(t, 1, moved)
-	require.Equal(t, []string{"b"}, s.deadLetters())
+func TestAnInterruptedRedriveKeepsTheRest(t *testing.T) {
+	for cause, interrupt := range map[string]func(*scene, context.CancelFunc){
+		"context canceled": func(_ *scene, cancel context.CancelFunc) { cancel() },
+		"doesn't exist":    func(s *scene, _ context.CancelFunc) { s.rdb.Del(s.Context(), s.stream) },
+	} {
+		s := newScene(t)
+		s.addDeadLetters("a", "b")
+		ctx, cancel := context.WithCancel(t.Context())
+		moved, err := NewDeadLetters(s.rdb, s.dead(), s.stream).Redrive(ctx, idemdlq.Filter{}, func(idemdlq.Letter) { interrupt(s, cancel) })
+		cancel()
+		require.ErrorContains(t, err, cause)
+		require.Equal(t, 1, moved)
+		require.Equal(t, []string{"b"}, s.deadLetters())
+	}
 }
 
 func TestRedriveOfMoreFieldsThanAScriptTakes(t *testing.T) {

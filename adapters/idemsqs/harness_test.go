@@ -123,13 +123,7 @@ func (q *queue) deliveries() (n int) {
 // run runs r until stop, which returns what Run returns.
 func (q *queue) run(r *Receiver, opts ...Option) (stop func() error) {
 	r.Logger = q.log.LoggerAt(slog.LevelWarn)
-	ctx, cancel := context.WithCancel(q.Context())
-	result := make(chan error, 1)
-	go func() { result <- Run(ctx, q.client(), q.url, r, q.workers, opts...) }()
-	return func() error {
-		cancel()
-		return <-result
-	}
+	return testkit.Start(q, func(ctx context.Context) error { return Run(ctx, q.client(), q.url, r, q.workers, opts...) })
 }
 
 // inBubble runs a test in which time passes as soon as all wait for it.

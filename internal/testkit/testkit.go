@@ -2,6 +2,7 @@
 package testkit
 
 import (
+	"context"
 	"crypto/rand"
 	"iter"
 	"log/slog"
@@ -78,6 +79,20 @@ func Receive[T any](t testing.TB, what string, c <-chan T) (value T) {
 		t.Fatalf("still waiting after %v: %s", Patience, what)
 	}
 	return value
+}
+
+// Start calls run in a goroutine. Its context ends with the test's cleanup, or with stop, which returns
+// the result of run.
+func Start(t testing.TB, run func(context.Context) error) (stop func() error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	result := make(chan error, 1)
+	go func() { result <- run(ctx) }()
+	stop = sync.OnceValue(func() error {
+		cancel()
+		return <-result
+	})
+	t.Cleanup(func() { _ = stop() })
+	return stop
 }
 
 // Name returns a new name that is valid for a schema, queue, stream or key.
