@@ -27,28 +27,6 @@ func (a *app) handle(consumer string, id idem.Identity, end error) (first bool, 
 	return first, err
 }
 
-func TestFirstKnowsAMessageByAllItsNames(t *testing.T) {
-	a := newApp(t)
-	for i, c := range []struct {
-		consumer string
-		id       idem.Identity
-		first    bool
-	}{
-		{"billing", idem.ID("m"), true},
-		{"billing", idem.ID("m"), false},
-		{"billing", idem.ID("m2"), true},
-		{"shipping", idem.ID("m"), true},
-		{"billing", idem.IDAt("m", "orders"), true},
-		{"billing", idem.IDAt("m", "orders"), false},
-		{"billing", idem.ID(""), true},
-		{"billing", idem.ID(""), true},
-	} {
-		first, err := a.handle(c.consumer, c.id, nil)
-		require.NoError(t, err)
-		assert.Equal(t, c.first, first, "delivery %d", i)
-	}
-}
-
 func TestFirstForgetsWhatWasRolledBack(t *testing.T) {
 	a := newApp(t)
 	_, err := a.handle("billing", idem.ID("m"), errWork)

@@ -58,19 +58,6 @@ func TestErrorThatTheWorkPassesOver(t *testing.T) {
 	a.first("k", a.pay)
 }
 
-// TestCommitIsRefused has a constraint fail that is checked at the commit. The server has
-// said that nothing was committed, so the error is its own.
-func TestCommitIsRefused(t *testing.T) {
-	a := newApp(t)
-	a.exec("ALTER TABLE payments ADD CONSTRAINT one UNIQUE (note) DEFERRABLE INITIALLY DEFERRED")
-	a.first("k", a.pay)
-	_, err := a.run("k2", a.pay)
-	assert.Equal(t, "23505", sqlState(err))
-	assert.NotErrorIs(t, err, idemstore.ErrUnknown)
-	assert.Equal(t, 1, a.payments())
-	assert.Equal(t, 1, a.claims())
-}
-
 // TestOneConnectionIsEnough goes through all ends of a Run with a pool of one: a Run that
 // asked the store while it has the connection would wait for itself.
 func TestOneConnectionIsEnough(t *testing.T) {

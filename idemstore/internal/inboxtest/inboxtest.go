@@ -4,6 +4,7 @@ package inboxtest
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -106,6 +107,13 @@ func (db Database) testOutcomes(t *testing.T) {
 }
 
 func (db Database) testFirst(t *testing.T) {
+	for _, id := range []idem.Identity{idem.ID("m"), idem.ID("m2"), idem.IDAt("m", "orders"), {}} {
+		for _, consumer := range []string{"audit", "archive"} {
+			equal(t, fmt.Sprint(id, " is new to ", consumer), db.First(consumer, id), true)
+			equal(t, fmt.Sprint(id, " is new again to ", consumer), db.First(consumer, id), id.ID == "")
+		}
+	}
+
 	handle := db.inbox(returns(nil))
 	equal(t, "First", db.First(consumer, idem.IDAt("old", queue)), true)
 	equal(t, "Inbox after First", Receive(handle, "old", nil), skipped)

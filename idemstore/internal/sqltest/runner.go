@@ -87,6 +87,10 @@ func (s *Subject) checkRefusedCommit(t *testing.T) {
 	if err == nil || errors.Is(err, idemstore.ErrUnknown) || errors.Is(err, idemstore.ErrUnavailable) {
 		t.Fatalf("the error is %v, want the constraint's alone", err)
 	}
+	if s.Dialect == "PostgreSQL" {
+		var cause interface{ SQLState() string }
+		want(t, "the error wraps the server's", errors.As(err, &cause) && cause.SQLState() == "23503", true)
+	}
 	wantError(t, s.run(t.Context(), "k", s.pay), nil)
 	want(t, "payments", s.Count("payments"), 1)
 }

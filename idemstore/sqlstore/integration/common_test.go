@@ -27,12 +27,7 @@ func newSubject(t testing.TB, dialect Dialect, route func(addr string) string) *
 	var db *sql.DB
 	switch nameOf(dialect) {
 	case "PostgreSQL":
-		db = openPostgresWith(t, func(c *pgx.ConnConfig) {
-			addr := route(net.JoinHostPort(c.Host, fmt.Sprint(c.Port)))
-			c.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
-				return new(net.Dialer).DialContext(ctx, "tcp", addr)
-			}
-		})
+		db = openPostgresVia(t, route)
 	case "MySQL":
 		db = openMySQL(t, func(c *mysql.Config) { c.Addr, c.ClientFoundRows = route(c.Addr), true })
 	default:

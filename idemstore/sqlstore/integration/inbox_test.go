@@ -4,8 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"net"
-	"strconv"
 	"testing"
 	"time"
 
@@ -177,19 +175,10 @@ func openBehindProxy(t *testing.T, d database) (db *sql.DB, proxy *testproxy.Pro
 			config.Addr, config.Logger = proxy.Addr(), &mysql.NopLogger{}
 		})
 	case "PostgreSQL":
-		conn, err := d.open(t).Conn(t.Context())
-		require.NoError(t, err)
-		defer conn.Close()
-		var config *pgx.ConnConfig
-		require.NoError(t, conn.Raw(func(raw any) error {
-			config = raw.(*stdlib.Conn).Conn().Config()
-			return nil
-		}))
-		proxy = testproxy.New(t, net.JoinHostPort(config.Host, strconv.Itoa(int(config.Port))))
-		config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", proxy.Addr())
-		}
-		db = closed(t, stdlib.OpenDB(*config))
+		db = openPostgresVia(t, func(addr string) string {
+			proxy = testproxy.New(t, addr)
+			return proxy.Addr()
+		})
 	default:
 		db = d.open(t)
 	}

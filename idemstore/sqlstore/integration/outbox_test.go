@@ -28,15 +28,9 @@ func migratedOutbox(t *testing.T, db *sql.DB, dialect Dialect) *Outbox {
 }
 
 func inOutboxTx(ctx context.Context, db *sql.DB, outbox *Outbox, work func(idemtest.EnqueueFunc) error) error {
-	tx, err := db.BeginTx(ctx, nil)
-	if err != nil {
-		return err
-	}
-	defer tx.Rollback()
-	if err := work(func(msgs ...idemoutbox.Message) error { return outbox.Enqueue(ctx, tx, msgs...) }); err != nil {
-		return err
-	}
-	return tx.Commit()
+	return plain(db)(ctx, func(ctx context.Context, tx Tx) error {
+		return work(func(msgs ...idemoutbox.Message) error { return outbox.Enqueue(ctx, tx, msgs...) })
+	})
 }
 
 func commitMessages(t *testing.T, db *sql.DB, outbox *Outbox, msgs ...idemoutbox.Message) {

@@ -3,6 +3,8 @@ package sqlstore_test
 import (
 	"context"
 	"database/sql"
+	"fmt"
+	"net"
 	"net/url"
 	"path/filepath"
 	"testing"
@@ -59,6 +61,16 @@ func spareSQLite(t *testing.T, dialect Dialect) {
 
 // openPostgres returns a pool whose tables are in a schema of the test's.
 func openPostgres(t *testing.T) *sql.DB { return openPostgresWith(t, func(*pgx.ConnConfig) {}) }
+
+// openPostgresVia connects to the address that route returns for the server's.
+func openPostgresVia(t testing.TB, route func(addr string) string) *sql.DB {
+	return openPostgresWith(t, func(c *pgx.ConnConfig) {
+		addr := route(net.JoinHostPort(c.Host, fmt.Sprint(c.Port)))
+		c.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", addr)
+		}
+	})
+}
 
 func openPostgresWith(t testing.TB, change func(*pgx.ConnConfig)) *sql.DB {
 	schema, dsn := testkit.PostgresSchema(t)

@@ -105,23 +105,6 @@ func TestMissingTableIsNamed(t *testing.T) {
 	})
 }
 
-func TestSweep(t *testing.T) {
-	each(t, func(t *testing.T, d database) {
-		a := newApp(t, d)
-		for name, lease := range map[string]time.Duration{"old": time.Millisecond, "new": long} {
-			_, err := a.Claim(t.Context(), claimOf(name), lease)
-			require.NoError(t, err)
-		}
-		testkit.Eventually(t, "the old claim is deleted", func() bool {
-			_, err := a.sweep(t.Context())
-			return assert.NoError(t, err) && a.count("idem_claims") == 1
-		})
-		_, found, err := a.Lookup(t.Context(), claimOf("new").ID)
-		require.NoError(t, err)
-		assert.True(t, found)
-	})
-}
-
 // TestCopiesAtOnce sends one request many times to two replicas.
 func TestCopiesAtOnce(t *testing.T) {
 	each(t, func(t *testing.T, d database) {

@@ -54,22 +54,17 @@ func TestCopiesOfWorkThatFails(t *testing.T) {
 // consume handles a message as a consumer does: after an error it comes again.
 func (a *app) consume(id string) (runs int) {
 	for {
-		err := func() error {
-			tx, err := a.db.BeginTx(a.t.Context(), nil)
-			if err != nil {
-				return err
-			}
-			defer tx.Rollback()
-			first, err := a.First(a.t.Context(), tx, "billing", idem.ID(id))
+		err := plain(a.db)(a.t.Context(), func(ctx context.Context, tx Tx) error {
+			first, err := a.First(ctx, tx, "billing", idem.ID(id))
 			if err != nil || !first {
 				return err
 			}
 			runs++
-			if _, err := tx.ExecContext(a.t.Context(), "INSERT INTO payments VALUES ('x')"); err != nil || runs == 1 {
+			if _, err = a.pay(ctx); runs == 1 {
 				return errors.Join(err, errWork)
 			}
-			return tx.Commit()
-		}()
+			return err
+		})
 		if err == nil || a.t.Context().Err() != nil {
 			return runs
 		}
@@ -109,38 +104,6 @@ func TestFirstAfterARead(t *testing.T) {
 		t.Log(err) // MySQL sees the newest row; the others refuse, and the message comes again
 		assert.Equal(t, d.name == "MariaDB", err == nil)
 	})
-}
-
-func TestFirstKeepsConsumersAndDestinationsApart(t *testing.T) {
-	each(t, func(t *testing.T, d database) {
-		a := newApp(t, d)
-		tx, err := a.db.BeginTx(t.Context(), nil)
-		require.NoError(t, err)
-		defer tx.Rollback()
-		for _, c := range []struct {
-			consumer string
-			id       idem.Identity
-			first    bool
-		}{
-			{"a", idem.ID("m"), true}, {"a", idem.ID("m"), false}, {"b", idem.ID("m"), true},
-			{"a", idem.IDAt("m", "q"), true}, {"a", idem.ID(""), true}, {"a", idem.ID(""), true},
-		} {
-			first, err := a.First(t.Context(), tx, c.consumer, c.id)
-			require.NoError(t, err)
-			assert.Equal(t, c.first, first, c)
-		}
-	})
-}
-
-// TestNotATransaction: a claim that is committed alone would lose the message.
-func TestNotATransaction(t *testing.T) {
-	a := newApp(t, databases[2])
-	_, err := a.First(t.Context(), a.db, "billing", idem.ID("m"))
-	require.ErrorContains(t, err, textNoTx)
-	a.Runner = a.InTx(func(ctx context.Context, work func(context.Context, Tx) error) error { return work(ctx, a.db) })
-	_, err = a.run("k", a.pay)
-	require.ErrorContains(t, err, textNoTx)
-	assert.Zero(t, a.count("idem_claims"))
 }
 
 // TestTransactionOfAnotherDatabase: the claims are where the work is.

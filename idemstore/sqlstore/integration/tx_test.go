@@ -33,6 +33,7 @@ func TestInSQLTx(t *testing.T) {
 // bareTx hides all other methods of what it wraps.
 type bareTx struct{ Tx }
 
+// A claim that is committed alone would lose the message.
 func TestWrappedPoolsAreRefused(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
 		a, ctx := newApp(t, d), t.Context()
