@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemnats
 go 1.26.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261225221559-95309044f4c1
+	github.com/idem-go/idem v0.0.0-20261226045231-52f4813275af
 	github.com/nats-io/nats.go v1.55.0
 	github.com/stretchr/testify v1.12.1
 )

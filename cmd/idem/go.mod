@@ -9,14 +9,14 @@ require (
 	github.com/aws/aws-sdk-go-v2/config v1.33.16
 	github.com/aws/aws-sdk-go-v2/service/sqs v1.53.0
 	github.com/go-sql-driver/mysql v1.11.0
-	github.com/idem-go/idem v0.0.0-20261225221559-95309044f4c1
-	github.com/idem-go/idem/adapters/idemamqp v0.0.0-20261225221037-c8df753d1a74
-	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261225202047-f6d9fe5fdf3a
-	github.com/idem-go/idem/adapters/idemnats v0.0.0-20261225202047-f6d9fe5fdf3a
-	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261225222415-666afb4ac79a
-	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261225202047-f6d9fe5fdf3a
-	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261225202047-f6d9fe5fdf3a
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261225220402-4478a6a113af
+	github.com/idem-go/idem v0.0.0-20261226045231-52f4813275af
+	github.com/idem-go/idem/adapters/idemamqp v0.0.0-20261225225341-69aefbfabdcc
+	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261226041505-3f7491c04e26
+	github.com/idem-go/idem/adapters/idemnats v0.0.0-20261225225341-69aefbfabdcc
+	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261225225341-69aefbfabdcc
+	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261225225341-69aefbfabdcc
+	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261225225341-69aefbfabdcc
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261225225341-69aefbfabdcc
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/mattn/go-isatty v0.0.24
 	github.com/nats-io/nats.go v1.55.0

@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261225221559-95309044f4c1
+require github.com/idem-go/idem v0.0.0-20261226045231-52f4813275af
