@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime/debug"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -35,8 +36,18 @@ const (
 // BatchErrors is an error with which the handler of a [Batch] gives each message a result of its
 // own, in the order of the messages. A result means what it would from [Receiver.Handle], so nil
 // is a success. It is an error of the whole batch if it is wrapped, or if the handler has reordered
-// the slice of messages.
+// the slice of messages. Return the result of [BatchErrors.Err].
 type BatchErrors []error
+
+// Err returns e if a message has failed, and otherwise nil. Return it in place of e, which is an
+// error to a caller that checks for nil, and would roll back a transaction whose messages have
+// all succeeded.
+func (e BatchErrors) Err() error {
+	if slices.ContainsFunc(e, func(err error) bool { return err != nil }) {
+		return e
+	}
+	return nil
+}
 
 // Error counts the failures, and names the first.
 func (e BatchErrors) Error() string {

@@ -59,6 +59,12 @@ type ClaimFirst struct {
 	// replicas must use the same keep. [Interrupted] lists these claims.
 	KeepFailed bool
 
+	// KeepFingerprint binds an ID to the fingerprint of the first work that began, for keep. Work with
+	// another one then gets ErrMismatch also after a failure or a crash, which end the claim itself.
+	// Set it if the work passes [IDFrom] to a provider, which would answer the changed work with the
+	// first one's result. It costs one more write. A request that was refused as invalid needs a new key.
+	KeepFingerprint bool
+
 	Logger *slog.Logger // for a store that fails during or after the work; nil: slog.Default()
 
 	initOnce    sync.Once

@@ -1,6 +1,7 @@
 package idemstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,7 +33,13 @@ func (r *claimRun) acquire(ctx context.Context) (*Record, error) {
 	}
 	rec, err := r.tryClaim(ctx)
 	if rec != nil && rec.Token != r.claim.Token {
-		return r.resolveDuplicate(*rec)
+		return r.resolveDuplicate(ctx, *rec)
+	}
+	if err == nil && r.keepsFingerprint() {
+		if err = r.bindFingerprint(ctx); errors.Is(err, ErrMismatch) {
+			r.releaseNow(ctx)
+			return nil, err
+		}
 	}
 	if err == nil && time.Since(r.since) >= r.ttl {
 		err = r.reclaim()
@@ -89,11 +96,17 @@ func (r *claimRun) reclaim() error {
 }
 
 // resolveDuplicate returns the result of Run if the claim is another run's.
-func (r *claimRun) resolveDuplicate(rec Record) (*Record, error) {
+func (r *claimRun) resolveDuplicate(ctx context.Context, rec Record) (*Record, error) {
 	done, err := rec.Answer(r.claim)
 	// Every renewal makes the claim last for keep again. This one has missed them.
 	if r.runner.KeepFailed && errors.Is(err, ErrRunning) && rec.Left < r.keep-r.lease {
 		return nil, ErrInterrupted
+	}
+	// The holder may be the changed work, and about to be refused.
+	if r.keepsFingerprint() && errors.Is(err, ErrMismatch) && !rec.Done {
+		if same, _, lookupErr := r.compareWithFirst(ctx); same || lookupErr != nil {
+			return nil, cmp.Or(lookupErr, ErrRunning)
+		}
 	}
 	return done, err
 }
@@ -149,9 +162,7 @@ func (r *claimRun) finalize(ctx context.Context, result []byte, err error, commi
 		}
 	case r.runner.KeepFailed: // nobody knows how far it came: leave the claim as a crash would
 	default:
-		if callDetached(ctx, storeTimeout, r.release) != nil {
-			r.releaseInBackground()
-		}
+		r.releaseNow(ctx)
 		return err
 	}
 	if err != nil {
@@ -161,6 +172,13 @@ func (r *claimRun) finalize(ctx context.Context, result []byte, err error, commi
 }
 
 func (r *claimRun) release(ctx context.Context) error { return r.runner.Store.Release(ctx, r.claim) }
+
+// releaseNow waits for one attempt, so that a retry finds the claim free.
+func (r *claimRun) releaseNow(ctx context.Context) {
+	if callDetached(ctx, storeTimeout, r.release) != nil {
+		r.releaseInBackground()
+	}
+}
 
 // releaseInBackground retries the release until the claim has expired, which has the same effect.
 func (r *claimRun) releaseInBackground() {

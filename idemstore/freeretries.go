@@ -23,6 +23,8 @@ const (
 // The zero value is ready for use.
 type freeRetries struct {
 	counts history.History[messageKey, failureCounts]
+	// needsID is set if nothing else shows that a message has been here before.
+	needsID bool
 }
 
 type failureCounts struct {
@@ -39,7 +41,7 @@ func (f *freeRetries) classify(d idem.Delivery, claim ID, run handlerRun, err er
 		return err
 	case !run.called, errors.Is(err, ErrRunning):
 		return idem.Transient(err)
-	case run.expired:
+	case run.expired, f.needsID && claim == ID{}:
 		return err
 	case errors.Is(err, ErrUnavailable) && !blocked, errors.Is(err, ErrUnknown):
 		if n := f.add(keyOf(d, claim), failureCounts{lostConnections: 1}).lostConnections; n > freeLostConnections {

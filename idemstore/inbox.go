@@ -1,12 +1,13 @@
 package idemstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"sync/atomic"
-	"time"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/logging"
@@ -38,8 +39,8 @@ func MessageID(consumer string, id idem.Identity) ID {
 // The store warns of a handler that never uses its transaction. A call of Enqueue is such a use, so
 // there is no warning for a handler that enqueues an event and writes through the pool.
 //
-// A duplicate doesn't run, and is reported as skipped. A message without an id runs each time, and
-// the first one is logged.
+// A duplicate doesn't run, and is reported as skipped; [WithInboxFingerprint] tells it from another
+// message with that id. A message without an id runs each time, and the first one is logged.
 //
 // A message that is running elsewhere, or whose claim can't be written, is retried without using up
 // MaxAttempts. So are the first two runs of a message that lose their connection, and the first 100
@@ -51,12 +52,16 @@ func MessageID(consumer string, id idem.Identity) ID {
 // The consumer's name is part of each claim, so keep it. Claims and window are those of the
 // store's First: a service can switch between the two.
 func Inbox[D idem.Delivery](runner Runner, consumer string, handle func(context.Context, D) error, opts ...InboxOption) func(context.Context, D) error {
-	in := newInbox(runner, consumer, opts)
-	if err := in.validate(handle != nil); err != nil {
+	in := newInbox(runner, consumer, new(inboxState), opts)
+	if err := cmp.Or(in.validate(handle != nil), in.validateForInbox(reflect.TypeFor[D]())); err != nil {
 		return refuse[D](err)
 	}
 	return func(ctx context.Context, d D) error {
-		return in.receive(ctx, d, func(ctx context.Context) error { return handle(ctx, d) })
+		var fingerprint Fingerprint
+		if of := in.options.fingerprintOf; of != nil {
+			fingerprint = of(d)
+		}
+		return in.receive(ctx, d, fingerprint, func(ctx context.Context) error { return handle(ctx, d) })
 	}
 }
 
@@ -65,42 +70,22 @@ func refuse[D idem.Delivery](err error) func(context.Context, D) error {
 	return func(context.Context, D) error { return idem.Transient(err) }
 }
 
-// defaultInboxWindow equals the default window of the SQL stores.
-const defaultInboxWindow = 7 * 24 * time.Hour
-
-// windowed is a Runner that knows how long its store remembers messages.
-type windowed interface{ Window() time.Duration }
-
-// InboxOption configures an [Inbox] or a [BatchInbox].
-type InboxOption func(*inboxOptions)
-
-type inboxOptions struct {
-	window time.Duration
-	logger *slog.Logger
-}
-
-// WithInboxWindow sets how long a handled message is remembered. The default is the store's
-// window, which the Runner reports with a method Window() time.Duration. Without one it is 7 days.
-func WithInboxWindow(d time.Duration) InboxOption {
-	return func(o *inboxOptions) { o.window = d }
-}
-
-// WithInboxLogger sets the logger for warnings. The default is slog.Default().
-func WithInboxLogger(l *slog.Logger) InboxOption {
-	return func(o *inboxOptions) { o.logger = l }
-}
-
-// inbox is what [Inbox] and [BatchInbox] share.
+// inbox is what [Inbox], [BatchInbox] and [Do] share.
 type inbox struct {
-	runner          Runner
-	consumer        string
-	options         inboxOptions
-	retries         freeRetries
-	missingIDLogged atomic.Bool
+	runner   Runner
+	consumer string
+	options  inboxOptions
+	*inboxState
 }
 
-func newInbox(runner Runner, consumer string, opts []InboxOption) *inbox {
-	in := &inbox{runner: runner, consumer: consumer}
+// inboxState is what an inbox remembers from one message to the next.
+type inboxState struct {
+	retries                        freeRetries
+	missingIDLogged, versionLogged atomic.Bool
+}
+
+func newInbox(runner Runner, consumer string, state *inboxState, opts []InboxOption) *inbox {
+	in := &inbox{runner: runner, consumer: consumer, inboxState: state}
 	in.options.window = defaultInboxWindow
 	if r, ok := runner.(windowed); ok {
 		in.options.window = r.Window()
@@ -111,18 +96,6 @@ func newInbox(runner Runner, consumer string, opts []InboxOption) *inbox {
 	return in
 }
 
-func (in *inbox) validate(hasHandler bool) error {
-	switch {
-	case in.runner == nil:
-		return fmt.Errorf("%w: the runner of inbox %q is nil", idem.ErrInvalidOption, in.consumer)
-	case !hasHandler:
-		return fmt.Errorf("%w: the handler of inbox %q is nil", idem.ErrInvalidOption, in.consumer)
-	case in.options.window <= 0:
-		return fmt.Errorf("%w: the window of inbox %q is %v, but must be greater than 0", idem.ErrInvalidOption, in.consumer, in.options.window)
-	}
-	return nil
-}
-
 func (in *inbox) identify(ctx context.Context, d idem.Delivery) (idem.Identity, error) {
 	id, err := d.Identity()
 	if err == nil && id.ID == "" && !in.missingIDLogged.Swap(true) {
@@ -131,12 +104,15 @@ func (in *inbox) identify(ctx context.Context, d idem.Delivery) (idem.Identity, 
 	return id, err
 }
 
-func (in *inbox) receive(ctx context.Context, d idem.Delivery, handle func(context.Context) error) error {
+func (in *inbox) receive(ctx context.Context, d idem.Delivery, fingerprint Fingerprint, handle func(context.Context) error) error {
 	id, err := in.identify(ctx, d)
 	if err != nil {
 		return err
 	}
-	claim := Claim{ID: MessageID(in.consumer, id)}
+	if fingerprint[0] == 0 && fingerprint != (Fingerprint{}) { // it would mismatch each claim without a fingerprint
+		return idem.Transient(in.invalid("fingerprint", "has the version 0: make it with NewFingerprint, and a version of at least 1"))
+	}
+	claim := Claim{ID: MessageID(in.consumer, id), Fingerprint: fingerprint}
 	var (
 		run  handlerRun // the last, since a Runner may repeat the work
 		last handlerResult
@@ -153,9 +129,12 @@ func (in *inbox) receive(ctx context.Context, d idem.Delivery, handle func(conte
 	}
 	switch {
 	case duplicate != nil:
+		in.warnOfVersions(ctx, id, duplicate.Fingerprint[0], fingerprint[0])
 		return idem.ErrDuplicate
 	case err == nil:
 		return last.err
+	case errors.Is(err, ErrMismatch) && !errors.Is(last.err, ErrMismatch): // the Runner's, not the handler's
+		return idem.WithOutcome(fmt.Errorf("the id %q was used before by a different message: %w", id.ID, err), idem.Reject)
 	case last.outcome == idem.Ack && errors.Is(err, ErrLost):
 		in.log(ctx, slog.LevelWarn, id, "a handler outlasted its claim, so the message may have run elsewhere too")
 		return last.err
@@ -165,6 +144,14 @@ func (in *inbox) receive(ctx context.Context, d idem.Delivery, handle func(conte
 		return last.err
 	}
 	return in.retries.classify(d, claim.ID, run, err)
+}
+
+// warnOfVersions finds fingerprints that are plain hashes, whose first byte is no version.
+func (in *inbox) warnOfVersions(ctx context.Context, id idem.Identity, stored, given byte) {
+	if stored != given && stored != 0 && given != 0 && !in.versionLogged.Swap(true) {
+		in.log(ctx, slog.LevelWarn, id, "a known id has a fingerprint of another version, so it is skipped without a comparison",
+			"stored", stored, "given", given, "hint", "unless you have changed the version, make fingerprints with NewFingerprint")
+	}
 }
 
 // warnOfDamage logs what the rollback of a failed transaction could not undo.

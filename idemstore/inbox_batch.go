@@ -1,6 +1,7 @@
 package idemstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,12 +23,15 @@ import (
 // A batch waits for a transaction that is handling a duplicate of one of its messages.
 //
 // Claims, window, options and the retries that use no attempt are those of Inbox, so a service can
-// switch between the two. [IDFrom] is empty in handle.
+// switch between the two. Fingerprints aren't supported.
+//
+// The context of handle has the values of one of the batch's messages, so take no tenant from it:
+// make a BatchInbox for each tenant. [IDFrom] is empty.
 func BatchInbox[D idem.Delivery](runner Runner, consumer string, handle func(context.Context, []D) error,
 	batch idem.BatchOptions, opts ...InboxOption,
 ) func(context.Context, D) error {
-	in := newInbox(runner, consumer, opts)
-	if err := in.validate(handle != nil); err != nil {
+	in := newInbox(runner, consumer, new(inboxState), opts)
+	if err := cmp.Or(in.validate(handle != nil), in.validateForBatch()); err != nil {
 		return refuse[D](err)
 	}
 	batchRunner, ok := runner.(BatchRunner)

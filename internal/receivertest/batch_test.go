@@ -249,6 +249,11 @@ func TestBatchErrorsOfTheWrongLengthAckNothing(t *testing.T) {
 	})
 }
 
+func TestErrOfBatchErrorsIsNilIfNoneHasFailed(t *testing.T) {
+	require.NoError(t, BatchErrors{nil, nil}.Err())
+	require.Equal(t, BatchErrors{nil, errBroken}, BatchErrors{nil, errBroken}.Err())
+}
+
 func TestBatchErrorsNameTheFirstFailure(t *testing.T) {
 	err := BatchErrors{nil, errBroken, io.EOF}
 	require.EqualError(t, err, "2 of 3 messages failed, the first with: broken")

@@ -1,0 +1,162 @@
+//go:build go1.25
+
+package idemstore_test
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/inboxtest"
+	"github.com/idem-go/idem/internal/testkit"
+)
+
+func doesNothing(context.Context) error { return nil }
+
+func memoryRunner() *idemstore.ClaimFirst { return &idemstore.ClaimFirst{Store: idemstore.NewMemory()} }
+
+func amount(cents string) idemstore.Fingerprint { return idemstore.NewFingerprint(1, []byte(cents)) }
+
+func TestDoRunsAMessageUntilItIsHandled(t *testing.T) {
+	runner, id := memoryRunner(), idem.IDAt("m1", "orders")
+	for _, c := range []struct {
+		returns, want error
+		ran           bool
+	}{
+		{errWork, errWork, true},
+		{idem.WithOutcome(errWork, idem.Ack), nil, true}, // it has committed, so the caller must ack
+		{errWork, nil, false},
+	} {
+		ran, err := idemstore.Do(t.Context(), runner, "billing", id, func(context.Context) error { return c.returns })
+		assert.Equal(t, c.ran, ran)
+		assert.Equal(t, c.want, err)
+	}
+	assert.ErrorIs(t, idemstore.Inbox(runner, "billing", handlesNothing)(t.Context(), &inboxtest.Delivery{ID: "m1"}), idem.ErrDuplicate)
+}
+
+func TestDoWaitsForADuplicateThatRunsElsewhere(t *testing.T) {
+	for _, first := range []error{nil, errWork} {
+		synctest.Test(t, func(t *testing.T) {
+			runner, id := memoryRunner(), idem.ID("m1")
+			go func() {
+				_, _ = idemstore.Do(t.Context(), runner, "billing", id, func(context.Context) error { time.Sleep(time.Minute); return first })
+			}()
+			synctest.Wait()
+			impatient, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, err := idemstore.Do(impatient, runner, "billing", id, doesNothing)
+			assert.True(t, idem.IsTransient(err))
+			assert.ErrorIs(t, err, context.DeadlineExceeded)
+
+			ran, err := idemstore.Do(t.Context(), runner, "billing", id, doesNothing)
+			require.NoError(t, err)
+			assert.Equal(t, first != nil, ran)
+		})
+	}
+}
+
+func TestDoDoesNotRepeatAFunctionThatReturnsErrRunning(t *testing.T) {
+	runs := 0
+	_, err := idemstore.Do(t.Context(), memoryRunner(), "billing", idem.ID("m1"), func(context.Context) error { runs++; return idemstore.ErrRunning })
+	assert.True(t, idem.IsTransient(err))
+	assert.Equal(t, 1, runs)
+}
+
+func TestDoCountsFreeRetriesAcrossCalls(t *testing.T) {
+	consumer := testkit.Name()
+	isFree := func(id string, fault error) bool {
+		_, err := idemstore.Do(t.Context(), &scriptedRunner{fault}, consumer, idem.ID(id), doesNothing, inboxLogTo(io.Discard))
+		return idem.IsTransient(err)
+	}
+	for _, want := range []bool{true, true, false, false} {
+		assert.Equal(t, want, isFree("kills its connection", idemstore.ErrUnavailable))
+		assert.True(t, isFree("kills its connection", errDown), "an outage is always free")
+	}
+	assert.True(t, isFree("another", idemstore.ErrUnavailable))
+	assert.False(t, isFree("", idemstore.ErrUnavailable), "without an id, nothing would end its free retries")
+	assert.True(t, isFree("", errDown))
+}
+
+func TestAStopUsesNoAttemptOfDoButATimeoutDoes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hangs := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+		ctx, stop := context.WithTimeout(t.Context(), time.Second)
+		defer stop()
+		_, err := idemstore.Do(ctx, memoryRunner(), "billing", idem.ID("m1"), hangs)
+		assert.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.False(t, idem.IsTransient(err))
+
+		ctx, stop = context.WithCancel(t.Context())
+		time.AfterFunc(time.Second, stop)
+		_, err = idemstore.Do(ctx, memoryRunner(), "billing", idem.ID("m1"), hangs)
+		assert.True(t, idem.IsTransient(err))
+	})
+}
+
+func TestAReusedIDIsRejected(t *testing.T) {
+	runner, fingerprint := memoryRunner(), amount("5")
+	plain := idemstore.Inbox(runner, "billing", handlesNothing)
+	checked := idemstore.Inbox(runner, "billing", handlesNothing, idemstore.WithInboxFingerprint(func(idem.Delivery) idemstore.Fingerprint { return fingerprint }))
+	assert.Equal(t, "handled", inboxtest.Receive(plain, "from before", nil))
+	assert.Equal(t, "skipped duplicate", inboxtest.Receive(checked, "from before", nil))
+	assert.Equal(t, "handled", inboxtest.Receive(checked, "m1", nil))
+	assert.Equal(t, "skipped duplicate", inboxtest.Receive(checked, "m1", nil))
+	assert.Equal(t, "skipped duplicate", inboxtest.Receive(plain, "m1", nil))
+
+	fingerprint = amount("70")
+	assert.Equal(t, "rejected", inboxtest.Receive(checked, "m1", nil))
+	ran, err := idemstore.Do(t.Context(), runner, "billing", idem.IDAt("m1", "orders"), doesNothing, idemstore.WithDoFingerprint(fingerprint))
+	assert.False(t, ran)
+	assert.False(t, idem.IsTransient(err))
+	assert.ErrorIs(t, err, idemstore.ErrMismatch)
+	assert.ErrorContains(t, err, `"m1" was used before by a different message`)
+}
+
+func TestAHandlersOwnMismatchIsAnOrdinaryFailure(t *testing.T) {
+	_, err := idemstore.Do(t.Context(), memoryRunner(), "billing", idem.ID("m1"), func(context.Context) error { return idemstore.ErrMismatch })
+	assert.Equal(t, idemstore.ErrMismatch, err)
+}
+
+func TestAPlainHashAsAFingerprintIsLogged(t *testing.T) {
+	var log testkit.Log
+	body := ""
+	handle := idemstore.Inbox(memoryRunner(), "billing", handlesNothing, inboxLogTo(&log),
+		idemstore.WithInboxFingerprint(func(*inboxtest.Delivery) idemstore.Fingerprint { return sha256.Sum256([]byte(body)) }))
+	for _, body = range []string{"5", "70", "80"} {
+		inboxtest.Receive(handle, "m1", nil)
+	}
+	assert.Len(t, log.Lines("NewFingerprint"), 1)
+}
+
+func TestAFingerprintThatWouldBeIgnoredIsRefused(t *testing.T) {
+	runner, d := memoryRunner(), &inboxtest.Delivery{ID: "m1"}
+	of := idemstore.WithInboxFingerprint(func(*inboxtest.Delivery) idemstore.Fingerprint { return amount("5") })
+	inbox := func(opt idemstore.InboxOption) error {
+		return idemstore.Inbox(runner, "billing", handlesNothing, opt)(t.Context(), d)
+	}
+	do := func(opt idemstore.InboxOption) error {
+		_, err := idemstore.Do(t.Context(), runner, "billing", idem.ID("m1"), doesNothing, opt)
+		return err
+	}
+	batch := idemstore.BatchInbox(runner, "billing", func(context.Context, []*inboxtest.Delivery) error { return nil }, idem.BatchOptions{}, of)
+	for want, err := range map[string]error{
+		"Inbox takes WithInboxFingerprint": inbox(idemstore.WithDoFingerprint(amount("5"))),
+		"function of inbox":                inbox(idemstore.WithInboxFingerprint[idem.Delivery](nil)),
+		"takes a *idemstore_test.keyed":    inbox(idemstore.WithInboxFingerprint(func(*keyedDelivery) idemstore.Fingerprint { return amount("5") })),
+		"Do takes WithDoFingerprint":       do(of),
+		"has the version 0":                do(idemstore.WithDoFingerprint(idemstore.NewFingerprint(0, []byte("5")))),
+		"can't be stored by BatchInbox":    batch(t.Context(), d),
+	} {
+		assert.ErrorContains(t, err, want)
+		assert.True(t, idem.IsTransient(err) && errors.Is(err, idem.ErrInvalidOption), want)
+	}
+}
