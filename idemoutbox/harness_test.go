@@ -37,6 +37,7 @@ type harness struct {
 type row struct {
 	Record
 	lane    int64
+	created time.Time
 	retryAt time.Time
 	parked  bool
 }
@@ -94,7 +95,7 @@ func (h *harness) enqueue(ids ...string) {
 	defer h.lock()()
 	for _, id := range ids {
 		h.lastSeq++
-		h.rows = append(h.rows, &row{Record: Record{Message: Message{ID: id, Key: id[:1]}, Seq: h.lastSeq}, lane: int64(id[0])})
+		h.rows = append(h.rows, &row{Record: Record{Message: Message{ID: id, Key: id[:1]}, Seq: h.lastSeq}, lane: int64(id[0]), created: time.Now()})
 	}
 }
 
@@ -147,6 +148,7 @@ func (h *harness) Fetch(_ context.Context, scan Scan) (page Page, err error) {
 			continue
 		}
 		if r := h.rows[i]; !r.parked && scan.Retries == (r.Attempts > 0) && !r.retryAt.After(time.Now()) {
+			r.Age = time.Since(r.created)
 			page.Records = append(page.Records, r.Record)
 		}
 		if scan.Limit--; scan.Limit == 0 {
@@ -192,6 +194,14 @@ func (h *harness) Fail(_ context.Context, token string, failures []Failure) erro
 		}
 	}
 	return nil
+}
+
+func (h *harness) Stats(context.Context) (stats Stats, err error) {
+	defer h.lock()()
+	if len(h.rows) > 0 {
+		stats = Stats{Backlog: int64(len(h.rows)), OldestAge: time.Since(h.rows[0].created)}
+	}
+	return stats, nil
 }
 
 // faultyStore asks fault before the calls that the relay repeats.

@@ -57,6 +57,11 @@ type Relay struct {
 	// Backoff returns the delay after a message's failed attempt, which counts from 1. nil
 	// means 100 milliseconds, doubling up to 10 seconds, with jitter.
 	Backoff func(attempt int) time.Duration
+	// Drain is how long Run may go on after its context has ended, to publish the messages that are
+	// due. A standby waits until the active relay has published them, or takes the lease. What is left,
+	// such as a message in its backoff, is logged. End the context only after the handlers that
+	// enqueue have returned. 0 means that no batch begins after the end of the context.
+	Drain time.Duration
 
 	// Logger gets failures, parked messages and changes of the lease. nil means slog.Default.
 	Logger *slog.Logger
@@ -86,13 +91,18 @@ func defaultBackoff(attempt int) time.Duration {
 	return backoff.Exponential(attempt, 100*time.Millisecond, 10*time.Second)
 }
 
-// Run relays until ctx ends. Then it finishes the batches in flight, releases the lease and
-// returns nil, within about five seconds even if the servers hang. It returns an error only
+// Run relays until ctx ends, and for up to Drain longer. Then it finishes the batches in flight, releases
+// the lease and returns nil, within about five seconds even if the servers hang. It returns an error only
 // for invalid settings: failures of the database and the broker are logged and retried.
 func (r *Relay) Run(ctx context.Context) error {
 	if err := r.validate(); err != nil {
 		return err
 	}
+	stop, endDrain := ctx, func() {}
+	if r.Drain > 0 {
+		ctx, endDrain = withGrace(stop, r.Drain)
+	}
+	defer endDrain()
 	storeCtx, cancel := withGrace(ctx, storeGrace)
 	defer cancel()
 	run := &relayRun{
@@ -102,6 +112,14 @@ func (r *Relay) Run(ctx context.Context) error {
 	}
 	run.fresh, run.retries = newScanner(run, Scan{}), newScanner(run, Scan{Retries: true})
 	defer run.subscribe()()
+	if r.Drain > 0 {
+		drained := make(chan drainResult, 1)
+		context.AfterFunc(stop, func() {
+			drained <- run.drain(ctx)
+			endDrain()
+		})
+		defer func() { run.logLeft(<-drained) }()
+	}
 
 	for {
 		expiry, ok := run.awaitLease(ctx)
@@ -128,6 +146,8 @@ func (r *Relay) validate() error {
 		return fmt.Errorf("idemoutbox: Relay.PollInterval is %v, but must be 0 or at least 1ms", r.PollInterval)
 	case r.Timeout != 0 && r.Timeout < time.Millisecond:
 		return fmt.Errorf("idemoutbox: Relay.Timeout is %v, but must be 0 or at least 1ms", r.Timeout)
+	case r.Drain != 0 && r.Drain < time.Millisecond:
+		return fmt.Errorf("idemoutbox: Relay.Drain is %v, but must be 0 or at least 1ms", r.Drain)
 	case r.BatchSize < 0 || r.BatchSize > maxBatchSize:
 		return fmt.Errorf("idemoutbox: Relay.BatchSize is %d, but must be 0 to %d", r.BatchSize, maxBatchSize)
 	}
@@ -149,7 +169,7 @@ type relayRun struct {
 	Relay
 	name     string
 	token    string
-	runCtx   context.Context // that of Run
+	runCtx   context.Context // ends with that of Run, or after the drain
 	storeCtx context.Context // ends storeGrace after runCtx
 
 	fresh, retries *scanner

@@ -28,6 +28,7 @@ func TestRunRefusesInvalidSettings(t *testing.T) {
 		"Lease is 10ns, but must be 0 or at least 10ms": {Store: h, Publisher: p, Lease: 10},
 		"PollInterval is -1s":                           {Store: h, Publisher: p, PollInterval: -time.Second},
 		"Timeout is 5ns":                                {Store: h, Publisher: p, Timeout: 5},
+		"Drain is 5ns":                                  {Store: h, Publisher: p, Drain: 5},
 		"BatchSize is 1001, but must be 0 to 1000":      {Store: h, Publisher: p, BatchSize: 1001},
 	} {
 		require.ErrorContains(t, r.Run(t.Context()), want)
