@@ -4,9 +4,9 @@
 //
 // # Messages
 //
-// If the handler writes to a database, wrap it in [Inbox]: the message's id is committed with
-// the work. Otherwise use [NewGuard], like the guard in memory of package idem. [MessageID] and
-// [GuardID] return the ID under which the store has a message.
+// If the handler writes to a database, wrap it in [Inbox], or call [Do] from a loop of your own:
+// the message's id is committed with the work. Otherwise use [NewGuard], like the guard in memory
+// of package idem. [MessageID] and [GuardID] return the ID under which the store has a message.
 //
 // # Any work
 //
@@ -14,8 +14,8 @@
 // into the store. Only one replica succeeds. Later the claim says that the work is done, and has
 // the result for the next one that asks. A [Runner] does all this around a function of yours:
 //
-//	payments := &idemstore.ClaimFirst{Store: store}
-//	claim := idemstore.Claim{ID: idemstore.NewID("payment", customer, order)}
+//	payments := &idemstore.ClaimFirst{Store: store, KeepFingerprint: true}
+//	claim := idemstore.Claim{ID: idemstore.NewID("payment", customer, order), Fingerprint: idemstore.NewFingerprint(1, amount)}
 //	before, err := payments.Run(ctx, claim, 24*time.Hour, func(ctx context.Context) ([]byte, error) {
 //		return provider.Charge(ctx, order, idemstore.IDFrom(ctx)) // the receipt
 //	})

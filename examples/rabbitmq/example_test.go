@@ -2,54 +2,37 @@ package main
 
 import (
 	"context"
-	"errors"
-	"log"
-	"os"
-	"os/signal"
-	"syscall"
 	"time"
 
-	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/idemstore"
-	"github.com/idem-go/idem/idemstore/redisstore"
+	"github.com/idem-go/idem/idemstore/pgstore"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	amqp "github.com/rabbitmq/amqp091-go"
-	"github.com/redis/go-redis/v9"
 )
 
-// The consumer at its shortest.
-func Example() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	client := redis.NewClient(&redis.Options{Addr: os.Getenv("REDIS_ADDR"), ContextTimeoutEnabled: true})
-	if err := consumeAsInREADME(ctx, client, "orders", charge); err != nil {
-		log.Print(err)
-	}
-}
-
 // consumeAsInREADME is what README.md prints. Its test is in readme_test.go.
-func consumeAsInREADME(ctx context.Context, client *redis.Client, queue string, charge func(ctx context.Context, order, key string) error) error {
-	guard, err := idemstore.NewGuard(redisstore.New(client), "billing", idemstore.FailClosed())
-	if err != nil {
+func consumeAsInREADME(ctx context.Context, pool *pgxpool.Pool, queue string, debit func(context.Context, pgstore.DBTX, []byte) error) error {
+	store := pgstore.New(pool)
+	if err := store.Migrate(ctx); err != nil {
 		return err
 	}
+	handle := func(ctx context.Context, d *idemamqp.Delivery) error {
+		return debit(ctx, pgstore.DB(ctx, pool), d.Msg().Body) // DB is the transaction
+	}
 	receiver := &idemamqp.Receiver{
-		Guard:       guard, // shared by all replicas
-		MaxAttempts: 5,     // then the message goes to the dead-letter queue
+		Handle: idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", handle,
+			idemstore.WithInboxFingerprint(accountAndAmount)), // rejects a reused id
+		MaxAttempts: 5, // then the message goes to the dead-letter queue
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
-		Handle: func(ctx context.Context, d *idemamqp.Delivery) error {
-			err := charge(ctx, string(d.Msg().Body), d.Msg().MessageId)
-			if errors.Is(err, errProviderDown) {
-				return idem.Transient(err) // an outage uses up no attempts
-			}
-			return err
-		},
 	}
 	dial := func() (*amqp.Connection, error) { return amqp.Dial(amqpURL) }
-	err = idemamqp.Run(ctx, dial, queue, receiver, 16, idemamqp.WithDeclare()) // until ctx ends
+	return idemamqp.Run(ctx, dial, queue, receiver, 16, idemamqp.WithDeclare()) // until ctx ends
+}
 
-	closing, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-	defer cancel()
-	return errors.Join(err, guard.Close(closing))
+// accountAndAmount takes the whole body, since an order here has no other fields.
+func accountAndAmount(d *idemamqp.Delivery) idemstore.Fingerprint {
+	return idemstore.NewFingerprint(1, d.Msg().Body)
 }

@@ -5,7 +5,7 @@
 //	go run ./examples/rabbitmq publish 20  sends 20 orders, each of them twice
 //	go run ./examples/rabbitmq redrive     moves the dead letters back
 //
-// It needs RabbitMQ and Redis: scripts/services up finds or starts them. PROBE_ADDR is where it
+// It needs RabbitMQ and PostgreSQL: scripts/services up finds or starts them. PROBE_ADDR is where it
 // serves its probes; the default is a free port.
 package main
 
@@ -24,15 +24,15 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/idemstore"
-	"github.com/idem-go/idem/idemstore/redisstore"
+	"github.com/idem-go/idem/idemstore/pgstore"
+	"github.com/jackc/pgx/v5/pgxpool"
 	amqp "github.com/rabbitmq/amqp091-go"
-	"github.com/redis/go-redis/v9"
 )
 
 var (
-	amqpURL   = cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/")
-	redisURL  = cmp.Or(os.Getenv("IDEM_REDIS_URL"), "redis://127.0.0.1:6379/0")
-	probeAddr = cmp.Or(os.Getenv("PROBE_ADDR"), "127.0.0.1:0")
+	amqpURL     = cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/")
+	postgresDSN = cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable")
+	probeAddr   = cmp.Or(os.Getenv("PROBE_ADDR"), "127.0.0.1:0")
 )
 
 const chargeTimeout = 10 * time.Second
@@ -48,7 +48,7 @@ func main() {
 func run(ctx context.Context, queue string, args []string) error {
 	switch {
 	case len(args) == 0:
-		return consume(ctx, queue, charge)
+		return consume(ctx, postgresDSN, queue, charge)
 	case len(args) == 2 && args[0] == "publish":
 		orders, err := strconv.Atoi(args[1])
 		if err != nil {
@@ -66,16 +66,14 @@ func run(ctx context.Context, queue string, args []string) error {
 func dial() (*amqp.Connection, error) { return amqp.Dial(amqpURL) }
 
 // consume charges for the orders of a queue until ctx ends.
-func consume(ctx context.Context, queue string, charge func(ctx context.Context, order, key string) error) error {
-	options, err := redis.ParseURL(redisURL)
+func consume(ctx context.Context, dsn, queue string, charge func(ctx context.Context, order, key string) error) error {
+	pool, err := pgxpool.New(ctx, dsn) // for the guard alone; Redis could lose the claims of payments
 	if err != nil {
 		return err
 	}
-	options.ContextTimeoutEnabled = true
-	client := redis.NewClient(options)
-	defer client.Close()
-	store := redisstore.New(client)
-	if err := store.Check(ctx); err != nil {
+	defer pool.Close()
+	store := pgstore.New(pool)
+	if err := store.Migrate(ctx); err != nil {
 		return err
 	}
 	guard, err := idemstore.NewGuard(store, "billing", idemstore.FailClosed())

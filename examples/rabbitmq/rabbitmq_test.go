@@ -34,7 +34,7 @@ func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 	t.Parallel()
 	const orders = 50
 	queue, ch := newQueue(t)
-	newRedisClient(t) // to report a missing server
+	_, dsn := testkit.PostgresSchema(t)
 	require.NoError(t, publish(t.Context(), queue, orders))
 	require.NoError(t, ch.PublishWithContext(t.Context(), "", queue, false, false, amqp.Publishing{Body: []byte("order without an id")}))
 
@@ -54,7 +54,7 @@ func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 		charges[order]++
 		return nil
 	}
-	runThree(t, func(ctx context.Context) error { return consume(ctx, queue, charge) }, func() bool {
+	runThree(t, func(ctx context.Context) error { return consume(ctx, dsn, queue, charge) }, func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		return len(charges) == orders-1 && count(t, ch, queue+".dead") >= 3

@@ -8,9 +8,12 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore/pgstore"
 	"github.com/idem-go/idem/internal/testkit"
+	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/jackc/pgx/v5/stdlib"
 	amqp "github.com/rabbitmq/amqp091-go"
-	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -20,19 +23,23 @@ const (
 	readmeAttempts = 5
 )
 
-// troubledProvider refuses the order "poison" and never responds to "slow". After a third of the
-// backlog it is down, until some order has met the outage more often than it has attempts.
-type troubledProvider struct {
+// troubledBank fails for the order "poison" and hangs for "slow", each time after its write. After a
+// third of the backlog it is down, until some order has met the outage more often than it has attempts.
+type troubledBank struct {
 	mu        sync.Mutex
 	calls     map[string]int // while it is up
 	refusals  map[string]int
 	recovered bool
 }
 
-func (p *troubledProvider) charge(ctx context.Context, order, _ string) error {
+func (p *troubledBank) debit(ctx context.Context, db pgstore.DBTX, body []byte) error {
+	order := string(body)
+	if _, err := db.Exec(ctx, `INSERT INTO debits VALUES ($1)`, order); err != nil {
+		return err
+	}
 	switch {
 	case !p.accept(order):
-		return errProviderDown
+		return idem.Transient(errProviderDown)
 	case order == "poison":
 		return errors.New("the order is malformed")
 	case order == "slow":
@@ -42,9 +49,9 @@ func (p *troubledProvider) charge(ctx context.Context, order, _ string) error {
 	return nil
 }
 
-// accept counts a call, and reports whether the provider is up. The outage spares "poison", since
+// accept counts a call, and reports whether the bank is up. The outage spares "poison", since
 // it would stretch the backoffs of its attempts to half a minute.
-func (p *troubledProvider) accept(order string) bool {
+func (p *troubledBank) accept(order string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.calls) >= backlog/3 && !p.recovered && order != "poison" {
@@ -56,7 +63,7 @@ func (p *troubledProvider) accept(order string) bool {
 	return true
 }
 
-func (p *troubledProvider) acceptedCalls() map[string]int {
+func (p *troubledBank) acceptedCalls() map[string]int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return maps.Clone(p.calls)
@@ -73,7 +80,12 @@ func TestREADMEsConsumerOnABadDay(t *testing.T) {
 func testREADMEsConsumer(t *testing.T, bad ...string) {
 	t.Parallel()
 	queue, ch := newQueue(t)
-	client := newRedisClient(t)
+	_, dsn := testkit.PostgresSchema(t)
+	pool, err := pgxpool.New(t.Context(), dsn)
+	require.NoError(t, err)
+	defer pool.Close()
+	_, err = pool.Exec(t.Context(), `CREATE TABLE debits (name text)`)
+	require.NoError(t, err)
 	want := map[string]int{}
 	for _, order := range bad {
 		require.NoError(t, ch.PublishWithContext(t.Context(), "", queue, false, false, amqp.Publishing{MessageId: order, Body: []byte(order)}))
@@ -84,32 +96,29 @@ func testREADMEsConsumer(t *testing.T, bad ...string) {
 		want[fmt.Sprintf("order-%d", n)] = 1
 	}
 
-	provider := &troubledProvider{calls: map[string]int{}, refusals: map[string]int{}}
+	bank := &troubledBank{calls: map[string]int{}, refusals: map[string]int{}}
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	result := make(chan error, 1)
-	go func() { result <- consumeAsInREADME(ctx, client, queue, provider.charge) }()
+	go func() { result <- consumeAsInREADME(ctx, pool, queue, bank.debit) }()
 	for attempt := range want["slow"] { // together they may take longer than one wait allows
-		testkit.Eventually(t, "another attempt of the slow order", func() bool { return provider.acceptedCalls()["slow"] > attempt })
+		testkit.Eventually(t, "another attempt of the slow order", func() bool { return bank.acceptedCalls()["slow"] > attempt })
 	}
-	testkit.Eventually(t, "each order is charged, or a dead letter", func() bool {
-		return len(result) > 0 || count(t, ch, queue+".dead")+len(provider.acceptedCalls()) >= len(bad)+len(want)
-	})
+	debits := func() (rows int) {
+		require.NoError(t, pool.QueryRow(t.Context(), `SELECT count(*) FROM debits`).Scan(&rows))
+		return rows
+	}
+	testkit.Eventually(t, "each order is debited", func() bool { return len(result) > 0 || debits() >= backlog })
+	reused := amqp.Publishing{MessageId: "order-0-paid", Body: []byte("another order")}
+	require.NoError(t, ch.PublishWithContext(t.Context(), "", queue, false, false, reused))
+	bad = append(bad, reused.MessageId)
+	testkit.Eventually(t, "the others are dead letters", func() bool { return len(result) > 0 || count(t, ch, queue+".dead") >= len(bad) })
 	stop()
 	require.NoError(t, <-result)
 
-	assert.Equal(t, want, provider.acceptedCalls())
+	assert.Equal(t, backlog, debits())
+	assert.Equal(t, want, bank.acceptedCalls())
 	assert.ElementsMatch(t, bad, takeIDs(t, ch, queue+".dead"))
-}
-
-func newRedisClient(t *testing.T) *redis.Client {
-	options, err := redis.ParseURL(redisURL)
-	require.NoError(t, err)
-	options.ContextTimeoutEnabled = true
-	client := redis.NewClient(options)
-	t.Cleanup(func() { _ = client.Close() })
-	testkit.Redis.Require(t, client.Ping(t.Context()).Err())
-	return client
 }
 
 // takeIDs empties a queue, and returns the ids of its messages.

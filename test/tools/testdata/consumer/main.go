@@ -1,4 +1,4 @@
-// Command consumer is README's consumer, as scripts/install-check builds it outside the
+// Command consumer is a user's consumer, as scripts/install-check builds it outside the
 // checkout. Two replicas run in turn, and it fails unless each order is charged once
 // and the one that always fails becomes a dead letter.
 package main
