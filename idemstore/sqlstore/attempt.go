@@ -136,7 +136,7 @@ func (a *attempt) writeResult(ctx context.Context, t *transaction, result []byte
 	case errors.Is(err, sql.ErrTxDone):
 		return fmt.Errorf("%w: %w", errEnded, err)
 	case err == nil && !written:
-		return errEnded
+		return a.store.withSchemaHint(errEnded)
 	}
 	return a.store.wrapError("result", err)
 }

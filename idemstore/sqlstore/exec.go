@@ -136,7 +136,7 @@ func (s *Store) wrapError(verb string, err error) error {
 	case err == nil:
 		return nil
 	case s.dialect.isMissingTable(err):
-		return fmt.Errorf("sqlstore: %s: this database has no table %s, Store.Migrate creates it: %w", verb, s.table, err)
+		return s.withSchemaHint(fmt.Errorf("sqlstore: %s: this database has no table %s, Store.Migrate creates it: %w", verb, s.table, err))
 	}
 	return fmt.Errorf("sqlstore: %s: %w", verb, err)
 }

@@ -15,7 +15,8 @@ import (
 var (
 	errEnded = errors.New("sqlstore: the transaction ended before the work did: the database rolled it back after an error " +
 		"that the work ignored (a deadlock, a time limit), or the work ended it itself; later statements may be committed without the claim")
-	errNested = errkind.New(idem.ErrInvalidOption, "sqlstore: a Run inside the work of another one would be committed alone; do both in one Run")
+	errNested = errkind.New(idem.ErrInvalidOption, "sqlstore: a Run inside the work of another one would be committed alone; "+
+		"do both in one Run, or use a ClaimFirst for a call to a provider")
 	errUnused = errkind.New(idem.ErrInvalidOption, "sqlstore: the function given to InTx didn't call the work")
 )
 

@@ -41,7 +41,8 @@ func WithWindow(d time.Duration) Option {
 }
 
 // WithSchema names the schema that the table is in: on MySQL a database, on SQLite an attached one.
-// By default the connection decides: on PostgreSQL, by its search path.
+// By default the connection decides: on PostgreSQL, by its search path. Then the tables also follow
+// a SET search_path or USE of the work, so name the schema if the work switches to a tenant's.
 func WithSchema(name string) Option {
 	return func(s *Store) { s.schema = name }
 }

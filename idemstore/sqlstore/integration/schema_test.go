@@ -3,6 +3,7 @@ package sqlstore_test
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/internal/testkit"
@@ -104,4 +106,44 @@ func TestMigrateWarnsOfPgstoresTable(t *testing.T) {
 	var logs testkit.Log
 	require.NoError(t, New(openPostgres(t), PostgreSQL, WithLogger(logs.Logger())).Migrate(t.Context()))
 	assert.Len(t, logs.Lines("pgstore would use another table"), 1)
+}
+
+// A handler switches to a tenant's schema, in which the store finds no tables, or other ones.
+func TestASwitchedSchemaIsNamedAsTheCause(t *testing.T) {
+	for _, d := range databases[:2] {
+		t.Run(d.name, func(t *testing.T) {
+			t.Parallel()
+			current, use := "SELECT current_schema()", "SET LOCAL search_path = "
+			if d.name != "PostgreSQL" {
+				current, use = "SELECT DATABASE()", "USE "
+			}
+			db, tenantDB := d.open(t), d.open(t)
+			db.SetMaxIdleConns(0) // USE outlasts its transaction
+			var home, tenant string
+			require.NoError(t, db.QueryRowContext(t.Context(), current).Scan(&home))
+			require.NoError(t, tenantDB.QueryRowContext(t.Context(), current).Scan(&tenant))
+			var log testkit.Log
+			// handle switches to the schemas in turn, and enqueues in the first.
+			handle := func(store *Store, schemas ...string) error {
+				outbox := store.Outbox("billing")
+				require.NoError(t, errors.Join(store.Migrate(t.Context()), outbox.Migrate(t.Context())))
+				_, err := store.InSQLTx(nil).Run(t.Context(), claimOf(testkit.Name()), long, func(ctx context.Context) ([]byte, error) {
+					return nil, errors.Join(execScript(ctx, DB(ctx, db), use+schemas[0]),
+						outbox.Enqueuer(db).Enqueue(ctx, idemoutbox.Message{Topic: "billed"}),
+						execScript(ctx, DB(ctx, db), use+schemas[len(schemas)-1]))
+				})
+				return err
+			}
+			const cause = "SET search_path or USE"
+			store := New(db, d.dialect, WithLogger(log.Logger()))
+			require.NoError(t, handle(store, home))
+			require.ErrorContains(t, handle(store, tenant, home), cause, "no outbox there")
+			require.ErrorContains(t, handle(store, home, tenant), cause, "no claims there")
+			require.NoError(t, handle(New(db, d.dialect, WithSchema(tenant), WithLogger(log.Logger())), home))
+			require.ErrorContains(t, handle(store, home, tenant), cause, "other claims there")
+			require.Empty(t, log.Lines(cause))
+			require.NoError(t, handle(store, tenant, home))
+			require.Len(t, log.Lines(cause, tenant, home), 1, "another outbox there")
+		})
+	}
 }
