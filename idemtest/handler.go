@@ -26,13 +26,14 @@ func NewDelivery[M any](id string, msg M) *idem.AutoAck[M] {
 
 // TestHandler checks that a handler for [idemstore.Inbox] writes only in its transaction. It
 // delivers d three times: the first commit fails, the redelivery succeeds, and the third is a
-// duplicate. A write outside the transaction survives the failed commit, and so shows as a second
-// row. TestHandler also reports a handler that acks before the commit.
+// duplicate. A write outside the transaction survives the failed commit, and so changes the
+// count. TestHandler also reports a handler that acks before the commit.
 //
 // The runner is a [DB], or InTx of pgstore or sqlstore on a migrated test database. Pass the
 // handler itself, not the result of Inbox, and a message that has an id and succeeds. The function
-// count returns a number that the handler raises, such as that of the rows in its tables. It must
-// see only committed rows, and nothing else may change them meanwhile.
+// count returns a number that each of the handler's writes changes: a count of rows for an INSERT,
+// and a sum of the column for an UPDATE. It must see only committed rows, and nothing else may change
+// them meanwhile. To check a batch's handler, pass a function that calls it with a batch of one.
 //
 // Each call uses a new consumer name, so the same message can be checked again on one database.
 func TestHandler[D idem.Delivery](t testing.TB, runner idemstore.Runner, handle func(context.Context, D) error, d D, count func() int) {
@@ -44,11 +45,12 @@ func TestHandler[D idem.Delivery](t testing.TB, runner idemstore.Runner, handle 
 		t.Fatalf("the delivery needs an id, by which its duplicate is found, but Identity returned %+v, %v", id, err)
 	}
 	consumer := "idemtest-" + rand.Text()
+	handleOne := func(ctx context.Context, d D) error { return failureOf(handle(ctx, d)) }
 	deliver := func(runner idemstore.Runner) error {
 		ctx, cancel := context.WithTimeout(t.Context(), handlerTimeout)
 		defer cancel()
 		quiet := idemstore.WithInboxLogger(slog.New(slog.DiscardHandler))
-		return idemstore.Inbox(runner, consumer, handle, idemstore.WithInboxWindow(time.Hour), quiet)(ctx, d)
+		return idemstore.Inbox(runner, consumer, handleOne, idemstore.WithInboxWindow(time.Hour), quiet)(ctx, d)
 	}
 	before := count()
 
@@ -82,6 +84,18 @@ func TestHandler[D idem.Delivery](t testing.TB, runner idemstore.Runner, handle 
 	if more := count() - before - handled; more != 0 {
 		t.Errorf("the duplicate changed the count by %d; want 0", more)
 	}
+}
+
+// failureOf returns nil for each result by which a handler reports the success of one message.
+func failureOf(err error) error {
+	if each, ok := err.(idem.BatchErrors); ok && len(each) == 1 { //nolint:errorlint // wrapped ones fail their batch
+		err = each[0]
+	}
+	var chosen interface{ Outcome() idem.Outcome }
+	if errors.As(err, &chosen) && chosen.Outcome() == idem.Ack {
+		return nil
+	}
+	return err
 }
 
 // failingCommit rolls back work that has succeeded, which is all that a failed commit leaves.

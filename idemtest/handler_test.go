@@ -51,6 +51,9 @@ func TestTestHandler(t *testing.T) {
 	}{
 		{"right", db, "m1", right, ""},
 		{"right again", db, "m1", right, ""},
+		{"returns BatchErrors", db, "m1", func(ctx context.Context, d delivery) error { return idem.BatchErrors{right(ctx, d)} }, ""},
+		{"returns Ack", db, "m1", func(ctx context.Context, d delivery) error { return idem.WithOutcome(right(ctx, d), idem.Ack) }, ""},
+		{"fails by BatchErrors", db, "m1", func(context.Context, delivery) error { return idem.BatchErrors{errWork} }, errWork.Error()},
 		{"drops its context", db, "m1", func(_ context.Context, d delivery) error { return right(context.Background(), d) }, "changed the count by 2"},
 		{"upserts outside", db, "m1", func(context.Context, delivery) error { rows = 8; return nil }, "outside its transaction"},
 		{"writes one of two rows outside", db, "m1", func(ctx context.Context, d delivery) error { rows++; return right(ctx, d) }, "outside its transaction"},
