@@ -11,6 +11,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemamqp"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore"
 )
 
 type order struct {
@@ -45,6 +46,12 @@ func (b *billing) handle(ctx context.Context, d *idemamqp.Delivery) error {
 		return err
 	}
 	return b.events.Enqueue(ctx, idemoutbox.Message{Topic: b.topic, Key: o.ID, Body: body})
+}
+
+// fingerprint tells a duplicate from another order that has the same message id.
+func fingerprint(d *idemamqp.Delivery) idemstore.Fingerprint {
+	o, _ := decode(d) // handle rejects a bad order
+	return idemstore.NewFingerprint(1, []byte(o.ID), fmt.Append(nil, o.Cents))
 }
 
 func decode(d *idemamqp.Delivery) (order, error) {

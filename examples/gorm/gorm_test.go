@@ -33,6 +33,21 @@ func TestWithContextLeavesABillForEachAttempt(t *testing.T) {
 	require.EqualValues(t, 3, countRows(t, orm, "bills"))
 }
 
+func TestAHandlerCannotCommitTheInboxsTransaction(t *testing.T) {
+	orm := failTwiceAndDuplicate(t, func(b *billing) handler {
+		return func(ctx context.Context, _ *idemamqp.Delivery) error {
+			session(ctx, b.orm).Commit()
+			session(ctx, b.orm).Begin().Create(&bill{}).Rollback()
+			tx := session(ctx, b.orm).Begin()
+			defer tx.Rollback()
+			tx.Create(&bill{})
+			_ = tx.Transaction(func(tx *gorm.DB) error { return errors.Join(tx.Create(&bill{}).Error, errors.New("undo")) })
+			return tx.Commit().Error
+		}
+	})
+	require.EqualValues(t, 1, countRows(t, orm, "bills"))
+}
+
 // failTwiceAndDuplicate delivers one message twice. The first two attempts fail after the handler
 // has done its writes.
 func failTwiceAndDuplicate(t *testing.T, newHandler func(*billing) handler) *gorm.DB {
@@ -70,12 +85,14 @@ func TestServeBillsEachOrderOnceAndRejectsBadOnes(t *testing.T) {
 	publish := func(id, body string) {
 		require.NoError(t, ch.PublishWithContext(t.Context(), "", orders, false, false, amqp.Publishing{MessageId: id, Body: []byte(body)}))
 	}
-	for n := range 2 * good {
+	for n := range 2 * (good - 1) {
 		publish(fmt.Sprint("m", n/2), fmt.Sprintf(`{"id": "o%d", "cents": 500}`, n/2))
 	}
 	publish("", `{"id": "no message id", "cents": 500}`)
 	publish("free", `{"id": "free", "cents": 0}`)
 	publish("garbage", `{`)
+	publish("reused", `{"id": "o1", "cents": 5}`)
+	publish("reused", `{"id": "o1", "cents": 70}`)
 
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -84,16 +101,26 @@ func TestServeBillsEachOrderOnceAndRejectsBadOnes(t *testing.T) {
 	orm, db, err := open(dsn, 1)
 	require.NoError(t, err)
 	defer db.Close()
-	dead := 0
 	testkit.Eventually(t, "all bills, events and dead letters", func() bool {
-		dead = countMessages(t, ch, orders+".dead")
 		// A relay may publish an event again.
-		return dead >= 3 && countMessages(t, ch, billed) >= good && countRows(t, orm, "bills") >= good
+		return countMessages(t, ch, orders+".dead") >= 4 && countMessages(t, ch, billed) >= good && countRows(t, orm, "bills") >= good
+	})
+
+	// Handlers that are running at the stop still get their events published.
+	lock := orm.Begin().Exec("LOCK TABLE bills")
+	require.NoError(t, lock.Error)
+	for n := range workers {
+		publish(fmt.Sprint("late", n), `{"id": "late", "cents": 500}`)
+	}
+	testkit.Eventually(t, "all workers wait for the lock", func() bool {
+		return countRows(t, lock, "(SELECT FROM pg_locks WHERE relation = 'bills'::regclass AND NOT granted) waiting") == workers
 	})
 	stop()
+	require.NoError(t, lock.Rollback().Error)
 	require.NoError(t, <-served)
-	require.Equal(t, 3, dead)
-	require.EqualValues(t, good, countRows(t, orm, "bills"))
+	require.Equal(t, 4, countMessages(t, ch, orders+".dead"))
+	require.EqualValues(t, good+workers, countRows(t, orm, "bills"))
+	require.Zero(t, countRows(t, orm, "idem_outbox"))
 }
 
 // declare makes queues that are deleted when the test ends.

@@ -65,18 +65,22 @@ func serve(ctx context.Context, dsn, orders, billed string) error {
 
 	b := &billing{orm: orm, events: outbox.Enqueuer(db), topic: billed}
 	receiver := &idemamqp.Receiver{
-		Handle:      idemstore.Inbox(store.InTx(begin(orm)), "billing", b.handle),
+		Handle:      idemstore.Inbox(store.InTx(begin(orm)), "billing", b.handle, idemstore.WithInboxFingerprint(fingerprint)),
 		MaxAttempts: 5,
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second, // Kubernetes kills a pod after 30 seconds
 	}
 	publisher := idemamqp.NewPublisher(dial, "")
 	defer publisher.Close()
-	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher}
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher, Drain: 5 * time.Second}
 
+	relayCtx, stopRelay := context.WithCancel(context.WithoutCancel(ctx))
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return relay.Run(ctx) })
-	group.Go(func() error { return idemamqp.Run(ctx, dial, orders, receiver, workers, idemamqp.WithDeclare()) })
+	group.Go(func() error { return relay.Run(relayCtx) })
+	group.Go(func() error {
+		defer stopRelay() // after the last handler has enqueued
+		return idemamqp.Run(ctx, dial, orders, receiver, workers, idemamqp.WithDeclare())
+	})
 	return group.Wait()
 }
 

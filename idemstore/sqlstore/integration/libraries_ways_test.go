@@ -16,7 +16,8 @@ import (
 )
 
 // library is one way to talk to a database: how a transaction is begun, and how a payment
-// is written in the one that the context has.
+// is written in the one that the context has. GORM's is the least that works: examples/gorm also
+// keeps the handler from committing.
 type library struct {
 	begin sqlstore.Begin
 	pay   func(ctx context.Context, amount int) error
@@ -63,7 +64,7 @@ var libraries = map[string]func(db *sql.DB) library{
 				return tx.Commit()
 			},
 			pay: func(ctx context.Context, amount int) error {
-				_, err := ctx.Value(libraryKey{}).(*sqlx.Tx).NamedExecContext(ctx,
+				_, err := sqlx.NamedExecContext(ctx, ctx.Value(libraryKey{}).(sqlx.ExtContext),
 					"INSERT INTO payments (amount) VALUES (:amount)", map[string]any{"amount": amount})
 				return err
 			},
@@ -86,8 +87,14 @@ var libraries = map[string]func(db *sql.DB) library{
 					ID     int `bun:",pk,autoincrement"`
 					Amount int
 				}
-				_, err := ctx.Value(libraryKey{}).(bun.Tx).NewInsert().Model(&payment{Amount: amount}).Exec(ctx)
-				return err
+				tx, err := ctx.Value(libraryKey{}).(bun.IDB).BeginTx(ctx, nil) // a savepoint
+				if err != nil {
+					return err
+				}
+				if _, err := tx.NewInsert().Model(&payment{Amount: amount}).Exec(ctx); err != nil {
+					return err
+				}
+				return tx.Commit()
 			},
 		}
 	},
@@ -108,7 +115,7 @@ var libraries = map[string]func(db *sql.DB) library{
 			},
 			pay: func(ctx context.Context, amount int) error { // as a generated Create does
 				query, args := entsql.Dialect(dialect.Postgres).Insert("payments").Columns("amount").Values(amount).Query()
-				return ctx.Value(libraryKey{}).(*entsql.Tx).Exec(ctx, query, args, nil)
+				return ctx.Value(libraryKey{}).(dialect.ExecQuerier).Exec(ctx, query, args, nil)
 			},
 		}
 	},
