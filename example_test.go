@@ -214,7 +214,7 @@ func ExampleBatch() {
 				results[i] = idem.WithOutcome(errors.New("the document is empty"), idem.Reject)
 			}
 		}
-		return results
+		return results.Err()
 	}
 	receiver := &idem.Receiver[*idem.AutoAck[string]]{
 		Handle:  idem.Batch(index, idem.BatchOptions{Size: 10, Concurrency: 2}),

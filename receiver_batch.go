@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"runtime/debug"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -42,6 +44,9 @@ type BatchErrors []error
 // Err returns e if a message has failed, and otherwise nil. Return it in place of e, which is an
 // error to a caller that checks for nil, and would roll back a transaction whose messages have
 // all succeeded.
+//
+// Under [Batch], a nil result acks its message. So report it only after the commit of its work: if e
+// rolls back a transaction of your own, return another error for the whole batch.
 func (e BatchErrors) Err() error {
 	if slices.ContainsFunc(e, func(err error) bool { return err != nil }) {
 		return e
@@ -217,6 +222,7 @@ func (m *member[D]) obstacle(now time.Time) error {
 type batchCalls[D Delivery] struct {
 	handle             func(context.Context, []D) error
 	splitLog, panicLog backoff.Throttle
+	mixLogged          atomic.Bool
 }
 
 // run gives each member its result as soon as that is known.
@@ -269,8 +275,10 @@ func (c *batchCalls[D]) call(members []*member[D]) (ended bool, err error) {
 	}
 	ctx := contexts[0]
 	if len(members) > 1 {
+		values := &firstValues{Context: ctx, all: contexts}
+		defer c.warnOfMix(values)
 		var cancel context.CancelFunc
-		ctx, cancel = ctxjoin.EndingWith(ctx, contexts[1:]...)
+		ctx, cancel = ctxjoin.EndingWith(values, contexts[1:]...)
 		defer cancel()
 	}
 	returned := make(chan error)
@@ -348,3 +356,40 @@ func excuseFailures(results []error) []error {
 
 // excuse makes err a failure that uses no attempt, whatever outcome it asks for.
 func excuse(err error) error { return Transient(WithOutcome(err, Unsettled)) }
+
+// firstValues is the context of a batch's first message, which notes the keys that are read.
+type firstValues struct {
+	context.Context
+	all  []context.Context
+	keys sync.Map
+}
+
+func (v *firstValues) Value(key any) any {
+	value := v.Context.Value(key)
+	if _, internal := value.(context.Context); value != nil && !internal && reflect.ValueOf(key).Comparable() {
+		v.keys.LoadOrStore(key, nil)
+	}
+	return value
+}
+
+// isMixed reports whether the values of key divide the messages as tenants would: some share one,
+// and others don't. That leaves out a trace, of which each message has its own.
+func (v *firstValues) isMixed(key any) bool {
+	distinct, n := make(map[any]bool), 0
+	for _, ctx := range v.all {
+		if value := ctx.Value(key); value != nil && reflect.ValueOf(value).Comparable() {
+			distinct[value], n = true, n+1
+		}
+	}
+	return 1 < len(distinct) && len(distinct) < n
+}
+
+// warnOfMix finds a handler, or a hook of its pool, that takes one message's tenant for that of all.
+func (c *batchCalls[D]) warnOfMix(v *firstValues) {
+	for key := range v.keys.Range {
+		if !c.mixLogged.Load() && v.isMixed(key) && !c.mixLogged.Swap(true) {
+			c.log(v.Context, slog.LevelWarn, "idem: a batch has used its first message's context value, but other messages have another",
+				"key", fmt.Sprintf("%T(%[1]v)", key), "hint", "if that is a tenant, give each tenant its own Batch or BatchInbox")
+		}
+	}
+}

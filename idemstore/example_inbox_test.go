@@ -36,11 +36,11 @@ func ExampleInbox() {
 
 func ExampleOnce() {
 	type Refund struct{ Number, Cents int }
-	ctx, runner := context.Background(), &idemstore.ClaimFirst{Store: idemstore.NewMemory()}
+	ctx, runner := context.Background(), &idemstore.ClaimFirst{Store: idemstore.NewMemory(), KeepFingerprint: true}
 	customer, requestID, refunds := "ann", "request-1", 0
 
 	for range 2 {
-		claim := idemstore.Claim{ID: idemstore.NewID("refund", customer, requestID)}
+		claim := idemstore.Claim{ID: idemstore.NewID("refund", customer, requestID), Fingerprint: idemstore.NewFingerprint(1, []byte("500"))}
 		refund, err := idemstore.Once(ctx, runner, claim, 24*time.Hour, func(context.Context) (Refund, error) {
 			refunds++
 			return Refund{Number: refunds, Cents: 500}, nil

@@ -33,7 +33,8 @@ func DB(ctx context.Context, pool *pgxpool.Pool) DBTX {
 		return t.managed
 	}
 	if t := transactionOn(ctx, nil); t != nil {
-		t.store.warnOtherPool(ctx)
+		t.store.warnOnce(ctx, "pgstore: DB was asked for another pool than that of the transaction; "+
+			"what is written there is committed alone", "caller", caller(1))
 	}
 	return pool
 }
@@ -139,13 +140,10 @@ func (t *transaction) committed(ctx context.Context) {
 	}
 }
 
-// warnOtherPool warns, once for each site, of a call of DB for another pool than that of the
-// transaction.
-func (s *Store) warnOtherPool(ctx context.Context) {
-	site := caller(2)
+// warnOnce logs a warning once for each call site, which is the value of the attribute key.
+func (s *Store) warnOnce(ctx context.Context, msg, key, site string) {
 	if _, known := s.warnedSites.LoadOrStore(site, nil); !known {
-		sqlcommon.Warn(ctx, s.logger, "pgstore: DB was asked for another pool than that of the transaction; "+
-			"what is written there is committed alone", "caller", site)
+		sqlcommon.Warn(ctx, s.logger, msg, key, site)
 	}
 }
 

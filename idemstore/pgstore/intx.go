@@ -27,7 +27,8 @@ import (
 // is committed with its claim and never runs again.
 //
 // A Run inside the work of another one on the same pool claims in the same transaction,
-// under a savepoint.
+// under a savepoint. If the outer work fails, it runs again: for a call to a provider, use
+// [idemstore.ClaimFirst].
 //
 // The claim takes no more round trips than the transaction alone. The work uses one connection for
 // as long as it runs, and duplicates that wait use none.
@@ -111,6 +112,10 @@ func (r *inTx) runInside(ctx context.Context, outer *transaction, c idemstore.Cl
 	err := t.runInSavepoint(ctx, keep, work)
 	if err == nil {
 		outer.after(t.markCommitted()...)
+		if !t.used {
+			r.warnOnce(ctx, "pgstore: work inside a transaction has succeeded without using it, and runs again if that is rolled back; "+
+				"for a call to a provider, use idemstore.ClaimFirst", "InTx", r.callSite)
+		}
 		return nil, nil
 	}
 	if errors.Is(err, idemstore.ErrRunning) {

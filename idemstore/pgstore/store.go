@@ -35,7 +35,7 @@ type Store struct {
 	sweeper     *sqlcommon.Sweeper
 	groups      *groupCommitter // nil: each write commits alone
 	acquired    *atomic.Uint64  // how many connections its transactions have got
-	warnedSites *sync.Map       // the call sites that warnOtherPool has named
+	warnedSites *sync.Map       // the call sites that warnOnce has named
 }
 
 // Option sets up a Store.
