@@ -17,7 +17,6 @@ package main
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"flag"
 	"fmt"
 	"log"
@@ -83,20 +82,24 @@ func run(ctx context.Context, name string) error {
 	}
 	adaptToDemo(s)
 
+	// The relay stops last, so that it publishes the events of the last handlers.
+	relayCtx, stopRelay := context.WithCancel(context.WithoutCancel(ctx))
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return s.relay.Run(ctx) })
-	switch name {
-	case "orders":
-		group.Go(func() error { return s.serve(ctx) })
-	case "billing":
-		group.Go(func() error { return s.consume(ctx, s.bill) })
-	case "ledger":
-		group.Go(func() error { return s.consume(ctx, s.book) })
-	}
+	group.Go(func() error { return s.relay.Run(relayCtx) })
+	group.Go(func() error {
+		defer stopRelay()
+		switch name {
+		case "orders":
+			return s.serve(ctx)
+		case "billing":
+			return s.consume(ctx, s.bill)
+		}
+		return s.consume(ctx, s.book)
+	})
 	return group.Wait()
 }
 
-// serve prints its URL, and serves until ctx ends. Requests that this cuts off are safe to retry.
+// serve prints its URL, and serves until ctx ends. Then it lets the running requests finish.
 func (s *service) serve(ctx context.Context) error {
 	routes, err := s.routes()
 	if err != nil {
@@ -108,11 +111,16 @@ func (s *service) serve(ctx context.Context) error {
 	}
 	fmt.Printf("http://%s/orders\n", listener.Addr())
 	server := &http.Server{Handler: routes, ReadHeaderTimeout: 10 * time.Second}
-	context.AfterFunc(ctx, func() { _ = server.Close() })
-	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
+	failed := make(chan error, 1)
+	go func() { failed <- server.Serve(listener) }()
+	select {
+	case err := <-failed:
 		return err
+	case <-ctx.Done():
 	}
-	return nil
+	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), 15*time.Second)
+	defer cancel()
+	return server.Shutdown(closing)
 }
 
 func openDatabase(ctx context.Context, dir, name string) (*sql.DB, error) {

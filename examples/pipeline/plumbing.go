@@ -31,7 +31,7 @@ func newService(ctx context.Context, name string, db *sql.DB, js jetstream.JetSt
 	store := sqlstore.New(db, sqlstore.SQLite)
 	outbox := sqlstore.NewOutbox(db, sqlstore.SQLite, name)
 	s := &service{name: name, db: db, js: js, inTx: store.InSQLTx(nil)}
-	s.relay = &idemoutbox.Relay{Store: outbox, Publisher: idemnats.NewPublisher(js)}
+	s.relay = &idemoutbox.Relay{Store: outbox, Publisher: idemnats.NewPublisher(js), Drain: 5 * time.Second}
 	s.emit = func(ctx context.Context, m idemoutbox.Message) error {
 		return outbox.Enqueue(ctx, sqlstore.DB(ctx, db), m)
 	}
@@ -53,10 +53,15 @@ func (s *service) routes() (http.Handler, error) {
 func (s *service) consume(ctx context.Context, handle func(context.Context, *idemnats.Delivery) error) error {
 	const workers = 8
 	receiver := &idemnats.Receiver{
-		Handle:      idemstore.Inbox(s.inTx, s.name, handle),
+		Handle:      idemstore.Inbox(s.inTx, s.name, handle, idemstore.WithInboxFingerprint(fingerprint)),
 		MaxAttempts: 5, // then the message goes to the dead-letter stream
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
 	}
 	return idemnats.Run(ctx, s.js, stream, s.name, receiver, workers, idemnats.WithDeadLetterPrefix(deadPrefix))
+}
+
+// fingerprint tells a duplicate from another event with its id. A body has only business fields.
+func fingerprint(d *idemnats.Delivery) idemstore.Fingerprint {
+	return idemstore.NewFingerprint(1, d.Msg().Data())
 }

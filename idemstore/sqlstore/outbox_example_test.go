@@ -5,14 +5,14 @@ import (
 	"database/sql"
 	"fmt"
 	"log"
+	"time"
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/sqlstore"
 )
 
 func ExampleNewOutbox() {
-	ctx, stop := context.WithCancel(context.Background())
-	defer stop()
+	ctx := context.Background()
 	db, err := sql.Open("sqlite", ":memory:") // with a driver such as modernc.org/sqlite
 	if err != nil {
 		log.Fatal(err)
@@ -25,6 +25,18 @@ func ExampleNewOutbox() {
 		log.Fatal(err)
 	}
 
+	// A service uses the NewPublisher of its broker's adapter.
+	publisher := idemoutbox.PublisherFunc(func(_ context.Context, msgs []idemoutbox.Message) []error {
+		for _, m := range msgs {
+			fmt.Printf("%s %s: %s\n", m.Topic, m.Key, m.Body)
+		}
+		return make([]error, len(msgs))
+	})
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher, Drain: 5 * time.Second}
+	relayCtx, stopRelay := context.WithCancel(context.WithoutCancel(ctx))
+	relayed := make(chan error, 1)
+	go func() { relayed <- relay.Run(relayCtx) }()
+
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		log.Fatal(err)
@@ -36,16 +48,8 @@ func ExampleNewOutbox() {
 		log.Fatal(err)
 	}
 
-	// A service uses the NewPublisher of its broker's adapter.
-	publisher := idemoutbox.PublisherFunc(func(_ context.Context, msgs []idemoutbox.Message) []error {
-		for _, m := range msgs {
-			fmt.Printf("%s %s: %s\n", m.Topic, m.Key, m.Body)
-		}
-		stop()
-		return make([]error, len(msgs))
-	})
-	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher}
-	if err := relay.Run(ctx); err != nil {
+	stopRelay() // after all that enqueues
+	if err := <-relayed; err != nil {
 		log.Fatal(err)
 	}
 }

@@ -40,6 +40,11 @@ func (b biller) handle(ctx context.Context, d *idemamqp.Delivery) error {
 
 func customer(d *idemamqp.Delivery) string { return d.Header("customer") }
 
+// fingerprint has what makes an order the same order. Leave out fields that a resend changes.
+func fingerprint(d *idemamqp.Delivery) idemstore.Fingerprint {
+	return idemstore.NewFingerprint(1, []byte(customer(d)), d.Msg().Body)
+}
+
 // serve bills the orders of one queue, and announces each bill in another, until ctx ends.
 func serve(ctx context.Context, databaseURL, amqpURL, orders, billed string) error {
 	pool, err := openPool(ctx, databaseURL, workers) // each handler holds a connection
@@ -59,17 +64,22 @@ func serve(ctx context.Context, databaseURL, amqpURL, orders, billed string) err
 
 	save := func(ctx context.Context, order []byte) error { return writeBill(ctx, pgstore.DB(ctx, pool), order) }
 	billing := biller{save: save, events: outbox.Enqueuer(pool), topic: billed}
-	handle := idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", billing.handle)
+	handle := idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", billing.handle, idemstore.WithInboxFingerprint(fingerprint))
 	receiver := &idemamqp.Receiver{Handle: handle, Group: customer, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 
 	dial := func() (*amqp.Connection, error) { return amqp.Dial(amqpURL) }
 	publisher := idemamqp.NewPublisher(dial, "")
 	defer publisher.Close()
-	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher}
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher, Drain: 5 * time.Second}
 
+	// The relay stops last, so that it publishes the events of the last handlers.
+	relayCtx, stopRelay := context.WithCancel(context.WithoutCancel(ctx))
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return relay.Run(ctx) })
-	group.Go(func() error { return idemamqp.Run(ctx, dial, orders, receiver, workers, idemamqp.WithDeclare()) })
+	group.Go(func() error { return relay.Run(relayCtx) })
+	group.Go(func() error {
+		defer stopRelay()
+		return idemamqp.Run(ctx, dial, orders, receiver, workers, idemamqp.WithDeclare())
+	})
 	return group.Wait()
 }
 
@@ -162,16 +172,20 @@ func TestTheManualsWiringOnABadDay(t *testing.T) {
 func TestTheManualsWiring(t *testing.T) {
 	databaseURL, pool := newBillingDatabase(t)
 	ctx, orders, billed := t.Context(), newQueue(t), newQueue(t)
-	background(t, func(ctx context.Context) error { return serve(ctx, databaseURL, amqpURL, orders.name, billed.name) })
+	running, stop := context.WithCancel(ctx)
+	var service errgroup.Group
+	service.Go(func() error { return serve(running, databaseURL, amqpURL, orders.name, billed.name) })
+	defer func() { stop(); _ = service.Wait() }()
 
 	const good = 20
 	for i := range 2 * good {
 		orders.sendFor("0", i/2, strconv.Itoa(i/2))
 	}
 	orders.sendFor("0", good, "not a number")
+	orders.sendFor("0", 0, "70") // another order with a used id
 	require.Equal(t, numbers(good), billed.receive(good), "a customer's events keep their order")
-	testkit.Eventually(t, "a dead letter", func() bool { return orders.deadLetters() > 0 })
-	require.Equal(t, []string{"not a number"}, orders.takeDeadLetters())
+	testkit.Eventually(t, "two dead letters", func() bool { return orders.deadLetters() > 1 })
+	require.ElementsMatch(t, []string{"not a number", "70"}, orders.takeDeadLetters())
 	require.Equal(t, numbers(good), billedOrders(t, pool))
 
 	blocker, err := pool.Begin(ctx)
@@ -190,4 +204,13 @@ func TestTheManualsWiring(t *testing.T) {
 		return pgstore.NewOutbox(pool, "billing").Enqueue(ctx, tx, idemoutbox.Message{Topic: billed.name, Body: []byte("news")})
 	}))
 	require.Equal(t, []string{"news"}, billed.receive(1), "the relay publishes while all workers are busy")
+
+	stop()
+	stopped := time.Now()
+	require.NoError(t, blocker.Rollback(ctx))
+	require.NoError(t, service.Wait())
+	if time.Since(stopped) < 5*time.Second { // else this machine is too slow for the relay's Drain
+		require.Len(t, billedOrders(t, pool), good+workers)
+		require.Zero(t, count(t, pool, "SELECT count(*) FROM idem_outbox"), "the events of the last handlers are published")
+	}
 }

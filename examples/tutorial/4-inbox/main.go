@@ -24,5 +24,6 @@ func main() {
 func start(ctx context.Context, s *shop.Shop) *shop.Receiver {
 	store := sqlstore.New(s.DB, sqlstore.SQLite)
 	shop.Check(store.Migrate(ctx))
-	return &shop.Receiver{Handle: idemstore.Inbox(store.InSQLTx(nil), "billing", s.Charge)}
+	inbox := idemstore.Inbox(store.InSQLTx(nil), "billing", s.Charge, idemstore.WithInboxFingerprint(shop.Fingerprint))
+	return &shop.Receiver{Handle: inbox}
 }

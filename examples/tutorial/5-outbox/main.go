@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"strings"
+	"time"
 
 	"github.com/idem-go/idem/examples/tutorial/shop"
 	"github.com/idem-go/idem/idemoutbox"
@@ -21,8 +23,24 @@ func main() {
 	shop.Deliver(ctx, receiver, "order-1")
 	fmt.Println("-- restart --")
 	receiver, outbox := start(ctx, s)
+
+	var published strings.Builder // stands in for a broker
+	publisher := idemoutbox.PublisherFunc(func(_ context.Context, events []idemoutbox.Message) []error {
+		for _, event := range events {
+			fmt.Fprintf(&published, "published to %s: %s\n", event.Topic, event.Body)
+		}
+		return make([]error, len(events)) // each is confirmed
+	})
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher, Drain: 10 * time.Second}
+	relayCtx, stopRelay := context.WithCancel(context.WithoutCancel(ctx))
+	relayed := make(chan error, 1)
+	go func() { relayed <- relay.Run(relayCtx) }()
+
 	shop.Deliver(ctx, receiver, "order-1")
-	relayOneBatch(ctx, outbox)
+
+	stopRelay() // after the last handler
+	shop.Check(<-relayed)
+	fmt.Print(published.String())
 	s.PrintCharges(ctx)
 }
 
@@ -37,25 +55,9 @@ func start(ctx context.Context, s *shop.Shop) (*shop.Receiver, *sqlstore.Outbox)
 		if err := s.Charge(ctx, d); err != nil {
 			return err
 		}
-		event := idemoutbox.Message{Topic: "paid", Body: []byte(d.Msg())}
+		event := idemoutbox.Message{Topic: "paid", Body: []byte(d.Msg().Order)}
 		return outbox.Enqueuer(s.DB).Enqueue(ctx, event)
 	}
-	return &shop.Receiver{Handle: idemstore.Inbox(store.InSQLTx(nil), "billing", handle)}, outbox
-}
-
-// relayOneBatch prints the events that a real publisher would send to a broker. A service runs
-// its relay in a goroutine, until it shuts down.
-func relayOneBatch(ctx context.Context, outbox *sqlstore.Outbox) {
-	ctx, stop := context.WithCancel(ctx)
-	defer stop()
-	publisher := idemoutbox.PublisherFunc(func(_ context.Context, events []idemoutbox.Message) []error {
-		for _, event := range events {
-			fmt.Printf("published to %s: %s\n", event.Topic, event.Body)
-		}
-		stop()
-		return make([]error, len(events)) // each is confirmed
-	})
-
-	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher}
-	shop.Check(relay.Run(ctx))
+	inbox := idemstore.Inbox(store.InSQLTx(nil), "billing", handle, idemstore.WithInboxFingerprint(shop.Fingerprint))
+	return &shop.Receiver{Handle: inbox}, outbox
 }

@@ -7,15 +7,29 @@ import (
 	"database/sql"
 	"fmt"
 	"log"
+	"strconv"
 
 	_ "modernc.org/sqlite" // the driver
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/sqlstore"
 )
 
-// Delivery is one arrival of an order. Its message is the order's id.
-type Delivery = idem.AutoAck[string]
+// Placed is the message that an order was placed.
+type Placed struct {
+	ID      string // of this message; another one about the order has another
+	Order   string
+	Dollars int
+}
+
+// Delivery is one arrival of a message.
+type Delivery = idem.AutoAck[Placed]
+
+// Fingerprint has the fields that make a message the same message.
+func Fingerprint(d *Delivery) idemstore.Fingerprint {
+	return idemstore.NewFingerprint(1, []byte(d.Msg().Order), []byte(strconv.Itoa(d.Msg().Dollars)))
+}
 
 // Receiver handles the deliveries of orders.
 type Receiver = idem.Receiver[*Delivery]
@@ -37,8 +51,8 @@ func Open(ctx context.Context) *Shop {
 
 // Charge is the handler of an order.
 func (s *Shop) Charge(ctx context.Context, d *Delivery) error {
-	fmt.Println("  charging $20")
-	_, err := sqlstore.DB(ctx, s.DB).ExecContext(ctx, "INSERT INTO charges VALUES (?, 20)", d.Msg())
+	fmt.Printf("  charging $%d\n", d.Msg().Dollars)
+	_, err := sqlstore.DB(ctx, s.DB).ExecContext(ctx, "INSERT INTO charges VALUES (?, ?)", d.Msg().Order, d.Msg().Dollars)
 	return err
 }
 
@@ -58,10 +72,11 @@ func (s *Shop) PrintCharges(ctx context.Context) {
 
 // Deliver stands in for a broker: it delivers the orders, one after the other.
 func Deliver(ctx context.Context, receiver *Receiver, orders ...string) {
-	identity := func(order string) idem.Identity { return idem.IDAt(order, "orders") }
+	identity := func(m Placed) idem.Identity { return idem.IDAt(m.ID, "orders") }
 	for _, order := range orders {
 		fmt.Println(order, "arrives")
-		Check(receiver.Receive(ctx, idem.NewAutoAck(order, identity)))
+		placed := Placed{ID: order + "-placed", Order: order, Dollars: 20}
+		Check(receiver.Receive(ctx, idem.NewAutoAck(placed, identity)))
 	}
 }
 
