@@ -1,11 +1,9 @@
 package idemhttp
 
 import (
-	"bytes"
 	"compress/gzip"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"mime/multipart"
 	"net/http"
@@ -16,16 +14,16 @@ import (
 
 // readBody reads the whole body, and notices if there was more of it before: all
 // bodies would look alike if middleware further out had read them.
-func readBody(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, error) {
+func readBody(w http.ResponseWriter, r *http.Request, limit int64) (chunks, error) {
 	tooLarge := bodyTooLarge.saying(fmt.Sprintf("At most %d bytes are allowed", limit))
 	if r.ContentLength > limit {
 		return nil, tooLarge
 	}
-	var body []byte
+	var body chunks
 	if r.Body != nil {
 		var err error
 		var over *http.MaxBytesError
-		body, err = io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
+		body, err = readChunks(http.MaxBytesReader(w, r.Body, limit))
 		if errors.As(err, &over) {
 			return nil, tooLarge
 		}
@@ -38,28 +36,28 @@ func readBody(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, erro
 	}
 	if !isWhole(r, body) {
 		return nil, bodyConsumed.because(fmt.Errorf("%d bytes were left, and ContentLength is %d: "+
-			"middleware that reads the body, or parses it as a form, must put it back", len(body), r.ContentLength))
+			"middleware that reads the body, or parses it as a form, must put it back", body.size(), r.ContentLength))
 	}
 	return body, nil
 }
 
 // isWhole reports whether body, which is what could be read, is all that the client sent.
-func isWhole(r *http.Request, body []byte) bool {
+func isWhole(r *http.Request, body chunks) bool {
 	mediaType, boundary := contentType(r)
 	switch {
-	case r.ContentLength > 0 && int64(len(body)) >= r.ContentLength:
+	case r.ContentLength > 0 && body.size() >= r.ContentLength:
 		return true
 	case r.MultipartForm != nil:
-		return holdsMultipartForm(body, boundary, r.MultipartForm)
+		return holdsMultipartForm(body.joined(), boundary, r.MultipartForm)
 	case r.PostForm != nil && mediaType == urlEncodedForm && r.ContentLength != 0:
-		values, _ := url.ParseQuery(string(body)) // like ParseForm, it skips what is malformed
-		return len(body) > 0 && maps.EqualFunc(values, r.PostForm, slices.Equal)
+		values, _ := url.ParseQuery(string(body.joined())) // like ParseForm, it skips what is malformed
+		return body.size() > 0 && maps.EqualFunc(values, r.PostForm, slices.Equal)
 	case r.ContentLength <= 0: // there is nothing to compare with
 		return true
 	}
 	// Decompression may leave ContentLength as it was on the wire, where a short body is longer.
 	// White space is what a JSON decoder leaves over.
-	return wasCompressed(r) && len(bytes.TrimSpace(body)) > 0
+	return wasCompressed(r) && !body.isBlank()
 }
 
 // holdsMultipartForm reports whether body has as many fields as the form that was parsed before.

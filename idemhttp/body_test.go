@@ -5,10 +5,14 @@ import (
 	"compress/gzip"
 	"io"
 	"net/http"
+	"runtime"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/idemstore"
 )
 
 func TestBodyAfterOtherMiddleware(t *testing.T) {
@@ -47,5 +51,46 @@ func TestBodyAfterOtherMiddleware(t *testing.T) {
 		"chunked multipart":     {multipartOf("a=1"), chunked, parse},
 	} {
 		assert.Equal(t, refused(500, "body-consumed"), serve(t, nil).post(gone...), name)
+	}
+}
+
+func TestAnUploadAllocatesAboutItsSize(t *testing.T) {
+	const size = 8 << 20
+	file := strings.Repeat("x", size)
+	allocated := func(want answer, options ...option) float64 {
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			n, _ := io.Copy(io.Discard, r.Body)
+			assert.EqualValues(t, size, n)
+			w.WriteHeader(http.StatusCreated)
+		}, func(s *service) { s.policy.MaxBody, s.policy.Optional = size, true })
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		assert.Equal(t, want, s.post(options...))
+		runtime.ReadMemStats(&after)
+		return float64(after.TotalAlloc-before.TotalAlloc) / size
+	}
+	for name, kind := range map[string]option{
+		"plain":     key("k1"),
+		"no key":    key(),
+		"chunked":   func(r *http.Request) { r.ContentLength = -1 },
+		"multipart": header("Content-Type", "multipart/form-data; boundary=b"),
+	} {
+		times := allocated(ran(201, ""), body(file), kind)
+		t.Logf("%s: %.2f times its size", name, times)
+		assert.Less(t, times, 1.2, name)
+	}
+	assert.Less(t, allocated(refused(500, "body-consumed"), func(r *http.Request) { r.ContentLength = size }), 0.05, "Content-Length alone")
+}
+
+// The fingerprint is a stored format. The boundary comes to lie across the ends of the first chunks.
+func TestFingerprintOfALongMultipartBody(t *testing.T) {
+	for padding := 500; padding <= 512; padding++ {
+		text := strings.Repeat("-", padding) + strings.Repeat("--boundary--bound", 300)
+		s := serve(t, nil)
+		s.post(body(text), header("Content-Type", "multipart/mixed; boundary=boundary"))
+		rec, _, err := s.store.Lookup(t.Context(), s.endpoint.ID("ann", "k1"))
+		require.NoError(t, err)
+		want := idemstore.NewFingerprint(1, []byte("POST"), []byte("/things"), []byte(strings.ReplaceAll(text, "--boundary", "--")))
+		require.Equal(t, want, rec.Fingerprint, padding)
 	}
 }

@@ -1,6 +1,7 @@
 // Package idemhttp runs an HTTP endpoint once for each Idempotency-Key. A client that
 // gets no response sends its request again, with the same key, and gets the stored
 // response. Under gin and echo, use it through the packages idemgin and idemecho.
+// Don't give it to fiber's adaptor.HTTPMiddleware, which runs the handler after the commit.
 //
 //	endpoint, err := idemhttp.New(runner, "create-payment", idemhttp.Policy{Scope: user})
 //	…
@@ -11,7 +12,8 @@
 //   - InTx of the package pgstore does it in one transaction with its claim and its
 //     response. Use it if the work is in that database.
 //   - [idemstore.ClaimFirst] claims the key, does the work, and stores the response. Use it
-//     for work elsewhere, such as a call to a payment provider.
+//     for work elsewhere, such as a call to a payment provider. Set KeepFingerprint if the
+//     provider gets [idemstore.IDFrom] as its key.
 //
 // What happens to a request:
 //

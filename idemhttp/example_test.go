@@ -16,7 +16,7 @@ import (
 
 func Example() {
 	user := func(r *http.Request) string { name, _, _ := r.BasicAuth(); return name } // "" answers 401
-	runner := &idemstore.ClaimFirst{Store: idemstore.NewMemory()}
+	runner := &idemstore.ClaimFirst{Store: idemstore.NewMemory(), KeepFingerprint: true}
 	endpoint, err := idemhttp.New(runner, "create-payment", idemhttp.Policy{Scope: user})
 	if err != nil {
 		log.Fatal(err)

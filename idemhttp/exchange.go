@@ -1,7 +1,6 @@
 package idemhttp
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"net/http"
@@ -22,7 +21,7 @@ type exchange struct {
 
 	scope, key string
 	claim      idemstore.Claim // without an ID if there is no key and none is needed
-	body       []byte
+	body       chunks
 
 	call handlerCall // the latest one: a Runner may repeat the work
 }
@@ -41,12 +40,12 @@ func (x *exchange) readRequest() (err error) {
 	if err != nil {
 		return err
 	}
-	if x.r.ContentLength < 0 && len(bytes.TrimSpace(x.body)) == 0 { // not refused: clients do send such bodies
+	if x.r.ContentLength < 0 && x.body.isBlank() { // not refused: clients do send such bodies
 		x.warnOnce("a body of unknown length is empty; if middleware has read it, it must put it back, or all requests look alike")
 	}
-	x.claim = idemstore.Claim{Token: idemstore.NewToken(), Fingerprint: x.fingerprint(x.r, x.body)}
+	x.claim = idemstore.Claim{Token: idemstore.NewToken()}
 	if x.key != "" {
-		x.claim.ID = x.ID(x.scope, x.key)
+		x.claim.ID, x.claim.Fingerprint = x.ID(x.scope, x.key), x.fingerprint(x.r, x.body)
 	}
 	return nil
 }

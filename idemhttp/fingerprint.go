@@ -1,8 +1,11 @@
 package idemhttp
 
 import (
-	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"iter"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/idem-go/idem/idemstore"
@@ -17,27 +20,47 @@ const (
 
 // fingerprint returns what must be equal in requests with the same key. It is stored, so a change
 // of what it is made from needs another version.
-func (e *Endpoint) fingerprint(r *http.Request, body []byte) idemstore.Fingerprint {
+func (e *Endpoint) fingerprint(r *http.Request, body chunks) idemstore.Fingerprint {
 	if e.policy.IgnoreFieldOrder {
 		return e.unorderedFingerprint(r, body)
 	}
 	return e.orderedFingerprint(r, body)
 }
 
-func (e *Endpoint) orderedFingerprint(r *http.Request, body []byte) idemstore.Fingerprint {
+func (e *Endpoint) orderedFingerprint(r *http.Request, body chunks) idemstore.Fingerprint {
 	version, same := e.comparedBody(r, body, wholeBody)
-	return idemstore.NewFingerprint(version, []byte(r.Method), []byte(targetOf(r)), same)
+	return newFingerprint(version, whole([]byte(r.Method)), whole([]byte(targetOf(r))), same)
 }
 
-func (e *Endpoint) unorderedFingerprint(r *http.Request, body []byte) idemstore.Fingerprint {
+func (e *Endpoint) unorderedFingerprint(r *http.Request, body chunks) idemstore.Fingerprint {
 	version, same := e.comparedBody(r, body, sortedBody)
 	path, query, _ := strings.Cut(targetOf(r), "?")
-	return idemstore.NewFingerprint(version^unorderedBit, []byte(r.Method), []byte(path), joinSorted(urlEncodedFields(query)), same)
+	return newFingerprint(version^unorderedBit, whole([]byte(r.Method)), whole([]byte(path)), whole(joinSorted(urlEncodedFields(query))), same)
 }
 
-func (e *Endpoint) comparedBody(r *http.Request, body []byte, byDefault func(*http.Request, []byte) []byte) (version byte, same []byte) {
+// part is a part of a fingerprint, in pieces.
+type part = iter.Seq[[]byte]
+
+func whole(b []byte) part { return slices.Values([][]byte{b}) }
+
+// newFingerprint returns what [idemstore.NewFingerprint] does, without joining the pieces.
+func newFingerprint(version byte, parts ...part) idemstore.Fingerprint {
+	h := sha256.New()
+	for _, p := range parts {
+		_, _ = h.Write(binary.BigEndian.AppendUint64(nil, uint64(sizeOf(p))))
+		for piece := range p {
+			_, _ = h.Write(piece)
+		}
+	}
+	f := idemstore.Fingerprint(h.Sum(nil))
+	f[0] = version
+	return f
+}
+
+func (e *Endpoint) comparedBody(r *http.Request, body chunks, byDefault func(*http.Request, chunks) part) (byte, part) {
 	if e.policy.Fingerprint != nil {
-		return e.policy.Fingerprint(r, body)
+		version, same := e.policy.Fingerprint(r, body.joined())
+		return version, whole(same)
 	}
 	return defaultVersion, byDefault(r, body)
 }
@@ -52,21 +75,21 @@ func targetOf(r *http.Request) string {
 
 // wholeBody leaves out only the boundary between the parts of a multipart body, as that is a new
 // one whenever a client builds the request again.
-func wholeBody(r *http.Request, body []byte) []byte {
+func wholeBody(r *http.Request, body chunks) part {
 	if mediaType, boundary := contentType(r); boundary != "" && strings.HasPrefix(mediaType, "multipart/") {
-		body = bytes.ReplaceAll(body, []byte("--"+boundary), []byte("--"))
+		return body.replacing([]byte("--"+boundary), []byte("--"))
 	}
-	return body
+	return slices.Values(body)
 }
 
 // sortedBody is wholeBody with the fields of a form in the order of their names.
-func sortedBody(r *http.Request, body []byte) []byte {
+func sortedBody(r *http.Request, body chunks) part {
 	switch mediaType, boundary := contentType(r); mediaType {
 	case urlEncodedForm:
-		return joinSorted(urlEncodedFields(string(body)))
+		return whole(joinSorted(urlEncodedFields(string(body.joined()))))
 	case multipartForm:
-		if fields, ok := multipartFields(body, boundary); ok {
-			return joinSorted(fields)
+		if fields, ok := multipartFields(body.joined(), boundary); ok {
+			return whole(joinSorted(fields))
 		}
 	}
 	return wholeBody(r, body)

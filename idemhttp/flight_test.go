@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -176,4 +177,37 @@ func TestStoreThatIsDownIsAskedOnceForAllCopies(t *testing.T) {
 		s.assertRuns(0)
 		assert.Contains(t, s.logs.String(), "no route to host")
 	})
+}
+
+// The first request gets 502, although its provider has charged. Then come its retries and changed
+// requests: one by one, or all at once and in either order.
+func TestKeepFingerprintRefusesAChangedRequestAfterAFailure(t *testing.T) {
+	for _, pause := range []time.Duration{0, time.Millisecond, time.Minute} {
+		for _, bodies := range [][]string{{"2500", "1000", "2500", "1000"}, {"1000", "2500", "1000", "2500"}} {
+			synctest.Test(t, func(t *testing.T) {
+				var s *service
+				s = serve(t, slow(func(w http.ResponseWriter, r *http.Request) {
+					if s.runs.Load() == 1 {
+						w.WriteHeader(http.StatusBadGateway)
+						return
+					}
+					s.created(w, r)
+				}), func(s *service) { s.runner = &idemstore.ClaimFirst{Store: s.store, KeepFingerprint: true} })
+				assert.Equal(t, ran(502, ""), s.post(body("1000")))
+
+				answers := make([]answer, len(bodies))
+				var clients sync.WaitGroup
+				for i, text := range bodies {
+					clients.Go(func() { answers[i] = s.post(body(text)) })
+					time.Sleep(pause)
+				}
+				clients.Wait()
+				for i, text := range bodies {
+					answers[i].replayed = false
+					assert.Equal(t, map[string]answer{"1000": ran(201, "run 2"), "2500": refused(422, "key-reused")}[text], answers[i])
+				}
+				s.assertRuns(2)
+			})
+		}
+	}
 }

@@ -15,8 +15,9 @@ import (
 // Policy is how an endpoint treats its requests. Scope is required; for the other
 // fields zero means the default. All functions may be called from many goroutines.
 type Policy struct {
-	// Scope returns the owner of the request's key, usually the authenticated user:
-	// nobody else is given the response. An empty scope refuses the request with 401.
+	// Scope returns the owner of the request's key, which alone is given the response: the
+	// authenticated user, with the tenant if a user can act in several. An empty scope refuses
+	// the request with 401.
 	Scope func(*http.Request) string
 
 	// Challenge is the WWW-Authenticate header of that 401, such as `Bearer realm="payments"`.
@@ -56,7 +57,8 @@ type Policy struct {
 
 	// MaxBody and MaxAnswer are the most bytes that the body of a request and of a stored
 	// response may have. Both are held in memory. Default 1 MiB. A response's headers count
-	// too, beyond their first 4 KiB.
+	// too, beyond their first 4 KiB. A Fingerprint of your own gets a copy of the request's body, and
+	// IgnoreFieldOrder makes several of a form.
 	//
 	// A larger response rolls the transaction back, with 500. Under [idemstore.ClaimFirst], which
 	// can't roll back, a larger 2xx or 3xx is sent without being stored, and duplicates get 409.

@@ -20,12 +20,12 @@ func TestStoredFormats(t *testing.T) {
 	require.NoError(t, err)
 	id := e.ID("ann", "k1")
 	assert.Equal(t, "fc5d954a1dc05d03f1d81e6a5806da767bb85becaf0ddbc8d0902cd26781c3b2", hex.EncodeToString(id[:]))
-	f := e.fingerprint(httptest.NewRequest(http.MethodPost, "/payments?x=1", nil), []byte(`{"a":1}`))
+	f := e.fingerprint(httptest.NewRequest(http.MethodPost, "/payments?x=1", nil), chunks{[]byte(`{"a":1}`)})
 	assert.Equal(t, "01fff6ea74bd334ba940f918f8ab56a1f3dcf1f1da1ea1b30105ce4314cfe7d9", hex.EncodeToString(f[:]))
 	e.policy.IgnoreFieldOrder = true
 	upload := httptest.NewRequest(http.MethodPost, "/payments?y=2&x=1", nil)
 	upload.Header.Set("Content-Type", "multipart/form-data; boundary=x")
-	f = e.fingerprint(upload, []byte("--x\r\nContent-Disposition: form-data; name=a\r\n\r\n1\r\n--x--\r\n"))
+	f = e.fingerprint(upload, chunks{[]byte("--x\r\nContent-Disposition: form-data; name=a\r\n\r\n1\r\n--x--\r\n")})
 	assert.Equal(t, "81f35f803d378c6da3e4af384adb59473aded9997ff461bf6858c599a252b503", hex.EncodeToString(f[:]))
 
 	stored := "HTTP/1.1 201 \r\nCache-Control: \r\nLink: </a>\r\nLink: </b>\r\n\r\n{\"id\":1}\r\n"

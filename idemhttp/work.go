@@ -1,7 +1,6 @@
 package idemhttp
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -88,7 +87,8 @@ func (x *exchange) callHandler(ctx context.Context) {
 		x.call.unrendered = true
 	case ctx.Err() == nil:
 		x.warnOnce("the handler wrote nothing, which counts as 200 and commits its work; " +
-			"write a status, and under gin or echo use idemgin or idemecho")
+			"write a status; under gin or echo use idemgin or idemecho, and under fiber don't use adaptor.HTTPMiddleware, " +
+			"which runs the handler after the commit")
 	}
 }
 
@@ -117,7 +117,7 @@ func (x *exchange) storedForm(resp *response) ([]byte, error) {
 // a part of the response, since that would be of no use to a retry.
 func (x *exchange) unread(ctx context.Context) *http.Request {
 	r := x.r.WithContext(ctx)
-	r.Body = io.NopCloser(bytes.NewReader(x.body))
+	r.Body = io.NopCloser(x.body.reader())
 	r.Header = r.Header.Clone()
 	r.Header.Del("Range")
 	r.Header.Del("If-Range")

@@ -28,7 +28,7 @@ const createRefunds = `CREATE TABLE IF NOT EXISTS example_refunds (
 
 type service struct {
 	pool   *pgxpool.Pool
-	runner idemstore.Runner
+	runner idemstore.Runner // for a refund at a provider, use a ClaimFirst with KeepFingerprint
 }
 
 // Refund writes one refund for each request id of a caller, and gives each retry the same response.

@@ -38,6 +38,12 @@ var scenes = []scene{
 
 var scenesAtProvider = []scene{
 	{"a provider's answer is lost", 1, func(c *client) { c.pay("k", fiveDollars) }},
+	{"it is lost, and the client changes the amount", 1, func(c *client) {
+		for _, body := range []string{fiveDollars, `{"account":"a1","cents":900}`, fiveDollars} {
+			answer, _ := c.send("k", body)
+			c.got = append(c.got, answer)
+		}
+	}},
 }
 
 func (c *client) copies(n int) {

@@ -38,7 +38,7 @@ func TestDemo(t *testing.T) {
 	require.NoError(t, demo(t.Context(), &out), out.String())
 	for _, want := range []string{
 		"no answer, 201 replayed ", "500, 201 ", "no answer, 201 ", "201 replayed (59 times)",
-		"201, 422 key-reused ", "400 key-missing ", "502, 201 ",
+		"201, 422 key-reused ", "400 key-missing ", "502, 201 ", "502, 422 key-reused, 201 ",
 	} {
 		assert.Contains(t, out.String(), want)
 	}

@@ -50,7 +50,8 @@ func open(ctx context.Context, database string, atProvider bool) (*service, erro
 		return nil, err
 	}
 	if atProvider {
-		first := &idemstore.ClaimFirst{Store: store}
+		// The provider would answer a changed request with the first one's charge.
+		first := &idemstore.ClaimFirst{Store: store, KeepFingerprint: true}
 		s.closeClaims, runner = first.Close, first
 		s.book = &paymentProvider{keys: make(map[string]bool), charges: make(map[string][]payment)}
 	}

@@ -4,7 +4,9 @@ import (
 	"context"
 	"log"
 	"net/http"
+	"net/url"
 	"os"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -13,12 +15,26 @@ import (
 	"github.com/idem-go/idem/idemstore/pgstore"
 )
 
-type userKey struct{}
+type callerKey struct{}
 
-// authenticatedUser returns what the service's authentication has put into the context.
-func authenticatedUser(r *http.Request) string {
-	user, _ := r.Context().Value(userKey{}).(string)
-	return user
+type caller struct{ tenant, user string }
+
+// tenantAndUser returns the owner of a request's key, or "" if the request isn't authenticated.
+func tenantAndUser(r *http.Request) string {
+	c, ok := r.Context().Value(callerKey{}).(caller) // from your authentication
+	if !ok {
+		return ""
+	}
+	return url.PathEscape(c.tenant) + "/" + c.user
+}
+
+// detach lets a request finish after its client has hung up.
+func detach(next http.Handler, timeout time.Duration) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), timeout)
+		defer cancel()
+		next.ServeHTTP(w, r.WithContext(ctx))
+	})
 }
 
 func Example() {
@@ -32,7 +48,7 @@ func Example() {
 	if err := store.Migrate(ctx); err != nil {
 		log.Fatal(err)
 	}
-	endpoint, err := idemhttp.New(store.InTx(pgx.TxOptions{}), "create-payment", idemhttp.Policy{Scope: authenticatedUser})
+	endpoint, err := idemhttp.New(store.InTx(pgx.TxOptions{}), "create-payment", idemhttp.Policy{Scope: tenantAndUser})
 	if err != nil {
 		log.Fatal(err)
 	}
