@@ -6,6 +6,10 @@
 //
 // A message without the id has the adapter's default id, and the adapter warns once. Use
 // [Required] to make such a message fail. A body that can't be parsed always fails its message.
+// JSON must be uncompressed UTF-8, and may begin with a byte order mark.
+//
+// The readers log one warning to slog.Default if they meet an id that many messages share, such as
+// the nil UUID.
 //
 // Stores keep these ids, so their formats don't change between releases.
 package idemid
@@ -41,7 +45,7 @@ var ErrNoID = errors.New("idemid: the message has no id")
 
 // Header reads the id from the header with this name.
 func Header(name string) Func {
-	return func(m Message) (string, error) { return m.header(name), nil }
+	return func(m Message) (string, error) { return warnIfNil(m.header(name)), nil }
 }
 
 // Required makes a message fail with [ErrNoID] if read finds no id in it.

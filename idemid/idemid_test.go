@@ -1,6 +1,7 @@
 package idemid_test
 
 import (
+	"bytes"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
@@ -35,6 +36,7 @@ func notification(body, attribute string) idemid.Message {
 }
 
 const (
+	bom         = "\ufeff"
 	cloudEvent  = `{"specversion":"1.0","type":"paid","source":"/shop","id":"e1","data":{"id":"order"}}`
 	massTransit = `{"messageId":"m1","conversationId":"c1","messageType":["urn:message:Shop:Paid"],"message":{"messageId":"own"}}`
 	celeryOnSQS = `{"body":"W1tdLCB7fSwge31d","headers":{"lang":"py","task":"bill","id":"t1","retries":0},"properties":{}}`
@@ -56,6 +58,8 @@ var formats = map[string]struct {
 	}, messages{
 		`"payment.id": not a JSON object`: {message(`{"payment":{"id":"a"}`), message(`{}{}`), message(`{"payment":[1]}`)},
 		"a string or a number":            {message(`{"payment":{"id":true}}`), message(`{"payment":{"id":{}}}`)},
+		"gzip":                            {message("\x1f\x8b\x08\x00")},
+		"UTF-16":                          {message("\xff\xfe{\x00}\x00"), message("\xfe\xff\x00{\x00}"), message("{\x00}\x00"), message("\x00{\x00}")},
 		// Decoding could make such ids equal.
 		"not valid Unicode": {message("{\"payment\":{\"id\":\"\xff\"}}"), message(`{"payment":{"id":"\ud800"}}`)},
 	}},
@@ -80,6 +84,7 @@ var formats = map[string]struct {
 		"":   {message(`{"op":"u","after":{"id":1}}`), message("", "id=null"), message("", `id={"schema":{},"payload":null}`)},
 	}, messages{"Debezium": {message("", `id="d1`)}}},
 	"MassTransit": {idemid.MassTransit, messages{
+		"m0": {message(bom+massTransit, "MessageId=m0")},
 		"m1": {message(massTransit), message(massTransit, "MessageId=m0"), message(`{"messageId":"own"}`, "MessageId=m1"), message("<raw/>", "MessageId=m1")},
 		"":   {message(`{"messageId":"own","messageType":"sms","message":"hi"}`), message("", "MessageId=00000000-0000-0000-0000-000000000000")},
 	}, messages{"MassTransit: not a JSON object": {message("<envelope/>")}}},
@@ -97,7 +102,7 @@ var formats = map[string]struct {
 	}, messages{"Celery": {message("pickle"), message(`{"task":"bill","id":{}}`)}}},
 	"SNS": {idemid.SNS, messages{"sns-1": {notification("hello", "a")}, "": {message(`{"MessageId":"own"}`)}},
 		messages{"SNS: not a JSON object": {message("hello")}}},
-	"a header in SNS": {idemid.InSNS(idemid.Header("id")), messages{"a": {notification("\ufffd", "a"), message("raw", "id=a")}},
+	"a header in SNS": {idemid.InSNS(idemid.Header("id")), messages{"a": {notification("\ufffd", "a"), message("raw", "id=a"), message(bom+string(notification("", "b").Body), "id=a")}},
 		messages{"not valid Unicode": {notification("", "\xff")}}},
 	"a body in SNS": {idemid.InSNS(idemid.CloudEvents), messages{"5:/shop,2:e1": {notification(cloudEvent, ""), message(cloudEvent)}},
 		messages{"not a JSON object": {notification("{", ""), message("{")}}},
@@ -115,6 +120,12 @@ func TestFormats(t *testing.T) {
 					id, err := format.read(m)
 					require.NoError(t, err, "message %d of %q", i, want)
 					assert.Equal(t, want, id, "message %d", i)
+					if json.Valid(m.Body) && m.Header("MessageId") == "" {
+						m.Body = append([]byte(bom), m.Body...)
+						id, err = format.read(m)
+						require.NoError(t, err)
+						assert.Equal(t, want, id, "message %d with a byte order mark", i)
+					}
 				}
 			}
 			for want, msgs := range format.errors {
@@ -140,7 +151,7 @@ func FuzzABrokenBodyHasNoID(f *testing.F) {
 			require.True(t, id == "" || err == nil, name)
 			require.Equal(t, body, string(m.Body), name)
 			if id, _ := format.read(message(body)); id != "" {
-				require.True(t, json.Valid(m.Body) || json.Valid(decoded), name)
+				require.True(t, json.Valid(bytes.TrimPrefix(m.Body, []byte(bom))) || json.Valid(bytes.TrimPrefix(decoded, []byte(bom))), name)
 			}
 		}
 	})

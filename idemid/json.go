@@ -1,6 +1,7 @@
 package idemid
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,7 +20,7 @@ func JSON(name string, nested ...string) Func {
 		if err != nil {
 			return "", fmt.Errorf("idemid: JSON field %q: %w", strings.Join(path, "."), err)
 		}
-		return id, nil
+		return warnIfNil(id), nil
 	}
 }
 
@@ -40,13 +41,31 @@ type object map[string]json.RawMessage
 // parseObject returns an object without fields for null and for no data.
 func parseObject(data []byte) (object, error) {
 	var fields object
-	if len(data) == 0 {
+	if data = withoutBOM(data); len(data) == 0 {
 		return fields, nil
 	}
 	if err := json.Unmarshal(data, &fields); err != nil {
-		return nil, fmt.Errorf("not a JSON object: %w", err)
+		return nil, fmt.Errorf("not a JSON object: %w", explain(data, err))
 	}
 	return fields, nil
+}
+
+// bom is UTF-8's byte order mark, which some encoders of .NET write.
+const bom = "\xef\xbb\xbf"
+
+func hasPrefix(data []byte, prefix string) bool { return bytes.HasPrefix(data, []byte(prefix)) }
+
+func withoutBOM(data []byte) []byte { return bytes.TrimPrefix(data, []byte(bom)) }
+
+// explain adds the cause to the parser's error, which names only a character.
+func explain(data []byte, err error) error {
+	switch {
+	case hasPrefix(data, "\x1f\x8b"):
+		return fmt.Errorf("the body is compressed with gzip; decompress it in a Func of your own: %w", err)
+	case hasPrefix(data, "\xff\xfe"), hasPrefix(data, "\xfe\xff"), hasPrefix(data, "{\x00"), hasPrefix(data, "\x00{"):
+		return fmt.Errorf("the body is UTF-16, but must be UTF-8: %w", err)
+	}
+	return err
 }
 
 func (o object) has(names ...string) bool {

@@ -11,6 +11,9 @@ import (
 // CloudEvents reads the source and id of a CloudEvent, which together identify it. It reads the
 // binary mode and the structured mode in JSON. An event that lacks either attribute fails, as does
 // a batch of events.
+//
+// Debezium's CloudEvents converter gives many rows one id. That logs a warning, and docs/ids.md has
+// a Func for such events.
 func CloudEvents(m Message) (string, error) { return named("CloudEvents", cloudEvent, m) }
 
 // cloudEventPrefixes are those of the bindings for Kafka, for NATS and HTTP, and for AMQP.
@@ -40,7 +43,8 @@ func cloudEventID(source, id string) (string, error) {
 	if source == "" || id == "" {
 		return "", fmt.Errorf("source is %.100q and id is %.100q: neither may be empty", source, id)
 	}
-	return join(source, id), nil
+	warnIfLogPosition(source, id)
+	return join(source, warnIfNil(id)), nil
 }
 
 // Debezium reads the id of the outbox row that Debezium's outbox event router puts in the header
@@ -48,7 +52,10 @@ func cloudEventID(source, id string) (string, error) {
 // converter. Plain change events have no id.
 //
 // Outbox tables that share a topic need ids that don't overlap.
-func Debezium(m Message) (string, error) { return named("Debezium", debezium, m) }
+func Debezium(m Message) (string, error) {
+	id, err := named("Debezium", debezium, m)
+	return warnIfNil(id), err
+}
 
 func debezium(m Message) (string, error) {
 	id := m.header("id")
@@ -62,22 +69,26 @@ func debezium(m Message) (string, error) {
 }
 
 // MassTransit reads the messageId of MassTransit's JSON envelope, or else the header MessageId,
-// which its raw serializers write.
+// which its raw serializers write. The nil UUID counts as no id.
 func MassTransit(m Message) (string, error) {
 	id, err := named("MassTransit", massTransit, m)
-	if id == "00000000-0000-0000-0000-000000000000" { // a Guid that was never set
+	if warnIfNil(id) == nilUUID { // a Guid that was never set
 		return "", nil
 	}
 	return id, err
 }
 
 func massTransit(m Message) (string, error) {
+	id := m.header("MessageId")
+	if id != "" && hasPrefix(m.Body, bom) { // stores have the header's id for such a message
+		return id, nil
+	}
 	envelope, err := parseObject(m.Body)
 	// A raw message may have fields of these names, but hardly a list of types.
 	if envelope.has("message", "messageType") && envelope["messageType"][0] == '[' {
 		return envelope.text("messageId")
 	}
-	if id := m.header("MessageId"); id != "" {
+	if id != "" {
 		return id, nil
 	}
 	return "", err
@@ -122,7 +133,7 @@ func celeryID(task, id, retries, replacements string) string {
 	if id == "" {
 		return ""
 	}
-	return join(task, id, cmp.Or(retries, "0"), cmp.Or(replacements, "0"))
+	return join(task, warnIfNil(id), cmp.Or(retries, "0"), cmp.Or(replacements, "0"))
 }
 
 // SNS reads the MessageId of the envelope that Amazon SNS puts around a notification. That finds
@@ -146,6 +157,11 @@ func InSNS(read Func) Func {
 		if fields, _ := parseObject(m.Body); !isSNS(fields) {
 			return read(m)
 		}
+		if hasPrefix(m.Body, bom) { // stores have the id in the outer headers for such a message
+			if id, _ := read(Message{Header: m.header}); id != "" {
+				return id, nil
+			}
+		}
 		return named("SNS", func(m Message) (string, error) { return readInSNS(m, read) }, m)
 	}
 }
@@ -155,7 +171,7 @@ func readInSNS(m Message, read Func) (string, error) {
 		Message           string
 		MessageAttributes map[string]struct{ Value string }
 	}
-	if err := json.Unmarshal(m.Body, &envelope); err != nil {
+	if err := json.Unmarshal(withoutBOM(m.Body), &envelope); err != nil {
 		return "", err
 	}
 	id, err := read(Message{
