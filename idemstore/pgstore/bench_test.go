@@ -84,6 +84,25 @@ func BenchmarkPayment(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
+// BenchmarkDo compares the time of Do with that of Inbox. They take turns, one message each.
+func BenchmarkDo(b *testing.B) {
+	ways := inboxAndDo(newApp(b, pgtest.Param("synchronous_commit", "off")))
+	var took [2]time.Duration
+	n := 0
+	for b.Loop() {
+		n++
+		for i := range 2 {
+			way, began := (i+n)%2, time.Now()
+			require.NoError(b, ways[way](b.Context(), strconv.Itoa(n)))
+			took[way] += time.Since(began)
+		}
+	}
+	b.ReportMetric(float64(took[0].Microseconds())/float64(n), "µs/inbox")
+	b.ReportMetric(float64(took[1].Microseconds())/float64(n), "µs/do")
+	b.ReportMetric(float64(took[1])/float64(took[0]), "ratio")
+	b.ReportMetric(0, "ns/op")
+}
+
 func payment(ctx context.Context, tx DBTX, n int) error {
 	account := 1 + n*7919%1000
 	if _, err := tx.Exec(ctx, "UPDATE accounts SET cents = cents - $1 WHERE id = $2", 500, account); err != nil {

@@ -27,9 +27,13 @@ func TestInboxAndOnce(t *testing.T) {
 		}
 	})
 	store := New(a.pool, WithSchema(a.schema), WithWindow(inboxtest.Window))
+	outbox := store.Outbox("billing")
+	require.NoError(t, outbox.Migrate(t.Context()))
 	inboxtest.Run(t, inboxtest.Database{
 		Store:       store,
 		Runner:      store.InTx(pgx.TxOptions{}),
+		Outbox:      outbox,
+		Enqueuer:    outbox.Enqueuer(a.pool),
 		Rows:        a.payments,
 		AfterCommit: AfterCommit,
 		Proxy:       proxy,

@@ -9,6 +9,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/inboxtest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
 )
 
@@ -50,6 +53,39 @@ func TestRoundTrips(t *testing.T) {
 		require.ErrorIs(t, err, errWork)
 	}), "work that fails")
 	assert.EqualValues(t, 2, trips(func() { a.again("a", "paid") }), "work that was done before")
+}
+
+// inboxAndDo returns the two ways to handle the message with an id. Both have a fingerprint.
+func inboxAndDo(a *app) (ways [2]func(ctx context.Context, id string) error) {
+	pay := func(ctx context.Context) error {
+		_, err := a.pay(ctx)
+		return err
+	}
+	fingerprint := func(d *inboxtest.Delivery) idemstore.Fingerprint { return idemstore.NewFingerprint(1, []byte(d.ID)) }
+	inbox := idemstore.Inbox(a.Runner, "inbox", func(ctx context.Context, _ *inboxtest.Delivery) error { return pay(ctx) },
+		idemstore.WithInboxFingerprint(fingerprint))
+	ways[0] = func(ctx context.Context, id string) error { return inbox(ctx, &inboxtest.Delivery{ID: id}) }
+	ways[1] = func(ctx context.Context, id string) error {
+		_, err := idemstore.Do(ctx, a.Runner, "do", idem.IDAt(id, "orders"), pay, idemstore.WithDoFingerprint(idemstore.NewFingerprint(1, []byte(id))))
+		return err
+	}
+	return ways
+}
+
+func TestDoHasTheRoundTripsOfInbox(t *testing.T) {
+	a, proxy := counted(t)
+	for i, handle := range inboxAndDo(a) {
+		var trips []int
+		for _, id := range []string{"prepares the statements", "prepares the statements", "m", "m"} {
+			before := proxy.RoundTrips()
+			if err := handle(t.Context(), id); err != nil {
+				require.ErrorIs(t, err, idem.ErrDuplicate)
+			}
+			trips = append(trips, proxy.RoundTrips()-before)
+		}
+		assert.Equal(t, []int{3, 2}, trips[2:], "a new message and its duplicate, in way %d", i)
+	}
+	assert.Equal(t, 4, a.payments())
 }
 
 func TestAheadCostsNoRoundTrip(t *testing.T) {

@@ -41,6 +41,7 @@ var scenarios = []scenario{
 	{"endpoint", true, allFaults, (*trial).endpoint},
 	{"guard", false, allFaults, (*trial).guard},
 	{"relay", true, allFaults, (*trial).relay},
+	{"do", true, allFaults, (*trial).do},
 }
 
 // inbox is a consumer that pays and enqueues an event.
@@ -55,10 +56,7 @@ func (in inbox) scenario() func(*trial, context.Context) error {
 
 func (c *trial) inbox(ctx context.Context, in inbox) error {
 	handle := idemstore.Inbox(c.inTx, "billing", func(ctx context.Context, _ *delivery) error {
-		err := c.pay(ctx)
-		if err == nil {
-			err = c.enqueue(ctx, c.key, idemoutbox.Message{Topic: "paid"})
-		}
+		err := c.payAndEnqueue(ctx)
 		switch {
 		case ctx.Err() != nil: // the one failure that would rightly use an attempt
 			return idem.Transient(ctx.Err())
@@ -75,6 +73,34 @@ func (c *trial) inbox(ctx context.Context, in inbox) error {
 	if err != nil {
 		return err
 	}
+	return c.wantOneEvent(ctx)
+}
+
+// do is a loop of the user's own, which allows one attempt.
+func (c *trial) do(ctx context.Context) error {
+	fingerprint := idemstore.WithDoFingerprint(idemstore.NewFingerprint(1, []byte(c.key)))
+	err := c.twice(ctx, func() error {
+		for {
+			_, err := idemstore.Do(ctx, c.inTx, "billing", idem.ID(c.key), c.payAndEnqueue, fingerprint)
+			if !idem.IsTransient(err) || !backoff.Sleep(ctx, retryPause) {
+				return err
+			}
+		}
+	})
+	if err != nil {
+		return err
+	}
+	return c.wantOneEvent(ctx)
+}
+
+func (c *trial) payAndEnqueue(ctx context.Context) error {
+	if err := c.pay(ctx); err != nil {
+		return err
+	}
+	return c.enqueue(ctx, c.key, idemoutbox.Message{Topic: "paid"})
+}
+
+func (c *trial) wantOneEvent(ctx context.Context) error {
 	events, err := c.drain(ctx, c.backend.direct.Outbox(c.key))
 	if err == nil && len(events) != 1 {
 		return fmt.Errorf("%d events were published", len(events))

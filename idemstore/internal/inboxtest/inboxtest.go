@@ -1,4 +1,4 @@
-// Package inboxtest holds the tests of idemstore.Inbox, BatchInbox and Once that both SQL stores run.
+// Package inboxtest holds the tests of idemstore.Inbox, BatchInbox, Do and Once that both SQL stores run.
 package inboxtest
 
 import (
@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/internal/testproxy"
@@ -31,6 +32,8 @@ var errDeclined = errors.New("declined")
 type Database struct {
 	Store       idemstore.Store
 	Runner      idemstore.Runner
+	Outbox      idemoutbox.Admin                // an empty one
+	Enqueuer    idemoutbox.Enqueuer             // of Outbox
 	Insert      func(ctx context.Context) error // a row, in the transaction of ctx
 	Hang        func(ctx context.Context) error // in a statement, for a fraction of a second
 	Fail        func(ctx context.Context) error // in a statement that the server refuses
@@ -46,6 +49,7 @@ func Run(t *testing.T, db Database) {
 	t.Run("shares claims with First", db.testFirst)
 	t.Run("running elsewhere", db.testRunningElsewhere)
 	t.Run("timeout", db.testTimeout)
+	t.Run("Do", db.testDo)
 	t.Run("Once", db.testOnce)
 	if db.Fail != nil { // the tests of released stores leave it out
 		t.Run("BatchInbox", db.testBatches)

@@ -33,9 +33,13 @@ func TestInboxAndOnce(t *testing.T) {
 		db, proxy := openBehindProxy(t, d)
 		a := newAppOn(t, db, d.dialect)
 		store := New(db, d.dialect, WithWindow(inboxtest.Window))
+		outbox := NewOutbox(db, d.dialect, "billing")
+		require.NoError(t, outbox.Migrate(t.Context()))
 		inboxtest.Run(t, inboxtest.Database{
 			Store:       store,
 			Runner:      store.InSQLTx(nil),
+			Outbox:      outbox,
+			Enqueuer:    outbox.Enqueuer(db),
 			Rows:        a.payments,
 			AfterCommit: AfterCommit,
 			Proxy:       proxy,
