@@ -7,6 +7,7 @@ require (
 	github.com/eclipse/paho.golang v0.24.0
 	github.com/idem-go/idem v0.1.0
 	github.com/idem-go/idem/adapters/idemamqp v0.1.0
+	github.com/idem-go/idem/adapters/idemkafka v0.1.0
 	github.com/idem-go/idem/adapters/idemnats v0.1.0
 	github.com/idem-go/idem/adapters/idemotel v0.1.0
 	github.com/idem-go/idem/idemstore/pgstore v0.1.0
@@ -41,7 +42,8 @@ require (
 	github.com/jinzhu/now v1.1.5 // indirect
 	github.com/pierrec/lz4/v4 v4.1.33 // indirect
 	github.com/rcrowley/go-metrics v0.0.0-20250401214520-65e299d6c5c9 // indirect
-	github.com/twmb/franz-go/pkg/kmsg v1.15.1 // indirect
+	github.com/twmb/franz-go/pkg/kadm v1.20.0 // indirect
+	github.com/twmb/franz-go/pkg/kmsg v1.15.1
 	github.com/xdg-go/scram v1.2.0 // indirect
 	golang.org/x/net v0.63.0 // indirect
 )
@@ -95,6 +97,7 @@ require (
 replace (
 	github.com/idem-go/idem => ..
 	github.com/idem-go/idem/adapters/idemamqp => ../adapters/idemamqp
+	github.com/idem-go/idem/adapters/idemkafka => ../adapters/idemkafka
 	github.com/idem-go/idem/adapters/idemnats => ../adapters/idemnats
 	github.com/idem-go/idem/adapters/idemotel => ../adapters/idemotel
 	github.com/idem-go/idem/idemstore/pgstore => ../idemstore/pgstore

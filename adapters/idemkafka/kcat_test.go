@@ -3,8 +3,11 @@ package idemkafka
 import (
 	"bytes"
 	"context"
+	"fmt"
+	"hash/crc32"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -108,6 +111,26 @@ func TestKcatReadsTheOutbox(t *testing.T) {
 	msg := idemoutbox.Message{ID: "a", Topic: c.topic, Key: "customer", Body: []byte("paid"), Headers: map[string]string{"tenant": "Söhne"}}
 	require.NoError(t, publisher.Publish(t.Context(), []idemoutbox.Message{msg})[0])
 	assert.Equal(t, "customer:paid tenant=Söhne,idem-topic="+c.topic+",idem-id=a,ce_id=a\n", c.read(c.topic))
+}
+
+func TestAPublisherCanKeepKcatsPartitions(t *testing.T) {
+	partitioner := kgo.RecordPartitioner(kgo.StickyKeyPartitioner(func(key []byte, partitions int) int {
+		return int(crc32.ChecksumIEEE(key) % uint32(partitions))
+	}))
+	c, lines, msgs := newMockCluster(t), "", make([]idemoutbox.Message, 100)
+	client, err := kgo.NewClient(c.connect(partitioner)...)
+	require.NoError(t, err)
+	defer client.Close()
+	for i := range msgs {
+		msgs[i] = idemoutbox.Message{ID: fmt.Sprint(i), Topic: c.topic, Key: fmt.Sprint("account", i)}
+		lines += msgs[i].Key + ":paid\n"
+	}
+	c.kcat(lines, "-P", "-t", c.topic, "-K", ":")
+	require.Equal(t, make([]error, len(msgs)), NewPublisher(client).Publish(t.Context(), msgs))
+	places := strings.Fields(c.kcat("", "-C", "-t", c.topic, "-e", "-f", `%k@%p\n`))
+	require.Len(t, places, 2*len(msgs))
+	slices.Sort(places)
+	assert.Len(t, slices.Compact(places), len(msgs), "each key has one partition")
 }
 
 func TestKcatReadsADeadLetterAndItsCopy(t *testing.T) {

@@ -1,12 +1,14 @@
-// Command kafkago is an idempotent Kafka consumer made of segmentio/kafka-go and idem.Do. It
-// handles one record at a time, skips duplicates and aborted transactions, and commits only what
-// is handled.
+// Command kafkago is a service on segmentio/kafka-go, with an inbox and an outbox. It handles one
+// record at a time. Copy it together with ../internal/billing; docs/own-client.md explains both.
 //
-//	go run ./kafkago -broker localhost:9092
+//	go run ./examples/kafkago -broker localhost:9092 -database postgres://…
+//
+// It needs the topics orders, orders.dead and billed.
 package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"log"
 	"log/slog"
@@ -17,47 +19,43 @@ import (
 
 	"github.com/segmentio/kafka-go"
 
-	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/examples/internal/billing"
+	"github.com/idem-go/idem/idemoutbox"
 )
 
 func main() {
 	broker := flag.String("broker", "localhost:9092", "the address of a Kafka broker")
+	database := flag.String("database", "postgres://postgres:postgres@127.0.0.1:5432/test", "the URL of a PostgreSQL database")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := consume(ctx, *broker, func(_ context.Context, order []byte) error {
-		slog.Info("charged", "order", string(order))
-		return nil
-	})
+	err := serve(ctx, *broker, *database)
 	stop()
 	if err != nil {
 		log.Fatal(err)
 	}
 }
 
-type handler = func(ctx context.Context, order []byte) error
+func serve(ctx context.Context, broker, databaseURL string) error {
+	publisher, closePublisher := newPublisher(broker)
+	err := billing.Serve(ctx, databaseURL, publisher, func(ctx context.Context, handle billing.Handler) error {
+		return consume(ctx, broker, handle)
+	})
+	return errors.Join(err, closePublisher())
+}
 
-func consume(ctx context.Context, broker string, charge handler) error {
-	guard, err := idem.NewGenerational() // to outlast crashes and rebalances: idemstore.NewGuard
-	if err != nil {
-		return err
-	}
+func consume(ctx context.Context, broker string, handle billing.Handler) error {
 	reader := kafka.NewReader(kafka.ReaderConfig{
-		Brokers:        []string{broker},
-		GroupID:        "billing",
-		Topic:          "orders",
-		IsolationLevel: kafka.ReadCommitted, // not enough by itself: see transactions
-		MaxWait:        time.Second,         // Close waits for a fetch
-		ErrorLogger:    log.Default(),
+		Brokers:               []string{broker},
+		GroupID:               "billing",
+		Topic:                 "orders",
+		IsolationLevel:        kafka.ReadCommitted, // not enough by itself: see transactions
+		WatchPartitionChanges: true,                // or a new partition waits for the next rebalance
+		MaxWait:               time.Second,         // Close waits for a fetch
+		ErrorLogger:           log.Default(),
 	})
 	defer reader.Close()
 	txns := &transactions{broker: broker, committed: make(map[int]map[int64]bool)}
-	handle := func(msg kafka.Message) error {
-		committed, err := txns.isCommitted(ctx, msg)
-		if committed { // an aborted record would use up its id
-			_, err = idem.Do(ctx, guard, identity(msg), func(ctx context.Context) error { return charge(ctx, msg.Value) })
-		}
-		return err
-	}
+	handle = txns.skipAborted(handle)
 	for {
 		msg, err := reader.FetchMessage(ctx) // ReadMessage would commit before the work is done
 		if ctx.Err() != nil {
@@ -66,11 +64,19 @@ func consume(ctx context.Context, broker string, charge handler) error {
 		if err != nil {
 			return err
 		}
-		if !retry(ctx, msg, handle) {
+		if !handle(ctx, record(msg)) {
 			return nil
 		}
 		commit(ctx, reader, msg)
 	}
+}
+
+func record(msg kafka.Message) billing.Record {
+	headers := make(map[string]string)
+	for _, h := range msg.Headers {
+		headers[h.Key] = string(h.Value)
+	}
+	return billing.Record{Topic: msg.Topic, Partition: msg.Partition, Offset: msg.Offset, Key: msg.Key, Value: msg.Value, Headers: headers}
 }
 
 // commit also works during a stop. If it fails, as in a rebalance, the next commit covers the
@@ -83,30 +89,32 @@ func commit(ctx context.Context, reader *kafka.Reader, msg kafka.Message) {
 	}
 }
 
-// retry calls handle until it succeeds, and reports false if ctx ends first. It never moves
-// on after a failure: the commit of a later offset would cover this one too. To get past a bad
-// record, let charge produce it to a dead-letter topic and return nil.
-func retry(ctx context.Context, msg kafka.Message, handle func(kafka.Message) error) bool {
-	for delay := 100 * time.Millisecond; ; delay = min(2*delay, 30*time.Second) {
-		err := handle(msg)
-		if err == nil {
-			return true
-		}
-		slog.Warn("the order is not charged yet", "partition", msg.Partition, "offset", msg.Offset, "error", err)
-		select {
-		case <-time.After(delay):
-		case <-ctx.Done():
-			return false
-		}
+func newPublisher(broker string) (_ idemoutbox.Publisher, closePublisher func() error) {
+	writer := &kafka.Writer{ // never Async, which hides all errors
+		Addr:         kafka.TCP(broker),
+		RequiredAcks: kafka.RequireAll,     // the default waits for no broker
+		Balancer:     &kafka.Hash{},        // the default ignores keys
+		BatchTimeout: 5 * time.Millisecond, // the default delays each write by a second
 	}
+	return billing.Publisher(func(ctx context.Context, m idemoutbox.Message) error {
+		err := writer.WriteMessages(ctx, message(m))
+		if errors.As(err, new(kafka.MessageTooLargeError)) { // the broker's refusal would be of a whole batch
+			return idemoutbox.Permanent(err)
+		}
+		return err
+	}), writer.Close
 }
 
-func identity(msg kafka.Message) idem.Identity {
-	for _, h := range msg.Headers {
-		if h.Key == "id" {
-			return idem.IDAt(string(h.Value), msg.Topic)
-		}
+func message(m idemoutbox.Message) kafka.Message {
+	msg := kafka.Message{Topic: m.Topic, Value: append([]byte{}, m.Body...)} // nil would be a tombstone
+	if m.Key != "" {
+		msg.Key = []byte(m.Key)
 	}
-	slog.Warn("a record has no id, so its duplicates will run", "partition", msg.Partition, "offset", msg.Offset)
-	return idem.Identity{}
+	for name, value := range m.Headers {
+		msg.Headers = append(msg.Headers, kafka.Header{Key: name, Value: []byte(value)})
+	}
+	if m.ID != "" {
+		msg.Headers = append(msg.Headers, kafka.Header{Key: idemoutbox.IDHeader, Value: []byte(m.ID)})
+	}
+	return msg
 }

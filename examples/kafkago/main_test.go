@@ -3,9 +3,20 @@ package main
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/idem-go/idem/examples/internal/kafkatest"
+	"github.com/idem-go/idem/idemoutbox"
 )
 
-func TestCommitsInOrder(t *testing.T) { kafkatest.CommitsInOrder(t, consume) }
+func TestService(t *testing.T) { kafkatest.TestService(t, serve) }
 
-func TestSkipsAborted(t *testing.T) { kafkatest.SkipsAborted(t, consume) }
+func TestKills(t *testing.T) { kafkatest.TestKills(t, serve) }
+
+func TestPublisher(t *testing.T) {
+	kafkatest.TestPublisher(t, func(t *testing.T, broker string) idemoutbox.Publisher {
+		publisher, closePublisher := newPublisher(broker)
+		t.Cleanup(func() { require.NoError(t, closePublisher()) })
+		return publisher
+	})
+}

@@ -10,6 +10,8 @@ import (
 	"github.com/segmentio/kafka-go"
 	"github.com/segmentio/kafka-go/protocol"
 	"github.com/segmentio/kafka-go/protocol/fetch"
+
+	"github.com/idem-go/idem/examples/internal/billing"
 )
 
 // transactions tells which messages of one topic are committed records. Even with ReadCommitted,
@@ -22,7 +24,19 @@ type transactions struct {
 	committed map[int]map[int64]bool // by partition, for each offset of the latest fetch
 }
 
-func (t *transactions) isCommitted(ctx context.Context, msg kafka.Message) (bool, error) {
+// skipAborted passes on only committed records, since an aborted one would use up its id.
+func (t *transactions) skipAborted(handle billing.Handler) billing.Handler {
+	return func(ctx context.Context, r billing.Record) bool {
+		var committed bool
+		known := billing.Retry(ctx, r, func() (err error) {
+			committed, err = t.isCommitted(ctx, r)
+			return err
+		})
+		return known && (!committed || handle(ctx, r))
+	}
+}
+
+func (t *transactions) isCommitted(ctx context.Context, msg billing.Record) (bool, error) {
 	if committed, known := t.committed[msg.Partition][msg.Offset]; known {
 		return committed, nil
 	}

@@ -1,7 +1,9 @@
-// Command sarama is an idempotent Kafka consumer made of IBM/sarama and idem.Do. It handles each
-// partition in order, skips duplicates and aborted transactions, and commits only what is handled.
+// Command sarama is a service on IBM/sarama, with an inbox and an outbox. It handles each partition
+// in order. Copy it together with ../internal/billing; docs/own-client.md explains both.
 //
-//	go run ./sarama -broker localhost:9092
+//	go run ./examples/sarama -broker localhost:9092 -database postgres://…
+//
+// It needs the topics orders, orders.dead and billed.
 package main
 
 import (
@@ -13,37 +15,40 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
-	"time"
 
 	"github.com/IBM/sarama"
 
-	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/examples/internal/billing"
+	"github.com/idem-go/idem/idemoutbox"
 )
 
 func main() {
 	broker := flag.String("broker", "localhost:9092", "the address of a Kafka broker")
+	database := flag.String("database", "postgres://postgres:postgres@127.0.0.1:5432/test", "the URL of a PostgreSQL database")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := consume(ctx, *broker, func(_ context.Context, order []byte) error {
-		slog.Info("charged", "order", string(order))
-		return nil
-	})
+	err := serve(ctx, *broker, *database)
 	stop()
 	if err != nil {
 		log.Fatal(err)
 	}
 }
 
-type handler = func(ctx context.Context, order []byte) error
-
-func consume(ctx context.Context, broker string, charge handler) error {
-	guard, err := idem.NewGenerational() // to outlast crashes and rebalances: idemstore.NewGuard
+func serve(ctx context.Context, broker, databaseURL string) error {
+	publisher, closePublisher, err := newPublisher(broker)
 	if err != nil {
 		return err
 	}
+	err = billing.Serve(ctx, databaseURL, publisher, func(ctx context.Context, handle billing.Handler) error {
+		return consume(ctx, broker, handle)
+	})
+	return errors.Join(err, closePublisher())
+}
+
+func consume(ctx context.Context, broker string, handle billing.Handler) error {
 	config := sarama.NewConfig()
 	config.Consumer.IsolationLevel = sarama.ReadCommitted // an aborted record would use up its id
-	config.Consumer.Offsets.Initial = sarama.OffsetOldest
+	config.Consumer.Offsets.Initial = sarama.OffsetOldest // the default skips what a new group or partition has
 	config.Consumer.Return.Errors = true
 	group, err := sarama.NewConsumerGroup([]string{broker}, "billing", config)
 	if err != nil {
@@ -55,7 +60,7 @@ func consume(ctx context.Context, broker string, charge handler) error {
 		}
 	}()
 	for err == nil && ctx.Err() == nil { // Consume returns at each rebalance
-		err = group.Consume(ctx, []string{"orders"}, consumer{guard, charge})
+		err = group.Consume(ctx, []string{"orders"}, consumer{handle})
 	}
 	if ctx.Err() != nil {
 		return group.Close()
@@ -63,10 +68,7 @@ func consume(ctx context.Context, broker string, charge handler) error {
 	return errors.Join(err, group.Close())
 }
 
-type consumer struct {
-	guard  idem.IdempotencyGuard
-	charge handler
-}
+type consumer struct{ handle billing.Handler }
 
 func (consumer) Setup(sarama.ConsumerGroupSession) error   { return nil }
 func (consumer) Cleanup(sarama.ConsumerGroupSession) error { return nil }
@@ -76,7 +78,7 @@ func (c consumer) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama
 	for {
 		select {
 		case msg, ok := <-claim.Messages():
-			if !ok || !handle(session.Context(), c.guard, msg, c.charge) {
+			if !ok || !c.handle(session.Context(), record(msg)) {
 				return nil
 			}
 			session.MarkMessage(msg, "") // committed each second, and when the session ends
@@ -86,31 +88,41 @@ func (c consumer) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama
 	}
 }
 
-// handle retries a record until it is handled, and reports false if ctx ends first. It never moves
-// on after a failure: the commit of a later offset would cover this one too. To get past a bad
-// record, let charge produce it to a dead-letter topic and return nil.
-func handle(ctx context.Context, guard idem.IdempotencyGuard, msg *sarama.ConsumerMessage, charge handler) bool {
-	id := identity(msg)
-	for delay := 100 * time.Millisecond; ; delay = min(2*delay, 30*time.Second) {
-		_, err := idem.Do(ctx, guard, id, func(ctx context.Context) error { return charge(ctx, msg.Value) })
-		if err == nil {
-			return true
-		}
-		slog.Warn("the order is not charged yet", "id", id.ID, "error", err)
-		select {
-		case <-time.After(delay):
-		case <-ctx.Done():
-			return false
-		}
+func record(msg *sarama.ConsumerMessage) billing.Record {
+	headers := make(map[string]string)
+	for _, h := range msg.Headers {
+		headers[string(h.Key)] = string(h.Value)
 	}
+	return billing.Record{Topic: msg.Topic, Partition: int(msg.Partition), Offset: msg.Offset, Key: msg.Key, Value: msg.Value, Headers: headers}
 }
 
-func identity(msg *sarama.ConsumerMessage) idem.Identity {
-	for _, h := range msg.Headers {
-		if string(h.Key) == "id" {
-			return idem.IDAt(string(h.Value), msg.Topic)
-		}
+func newPublisher(broker string) (_ idemoutbox.Publisher, closePublisher func() error, _ error) {
+	config := sarama.NewConfig()
+	config.Producer.RequiredAcks = sarama.WaitForAll // with the default, a failover loses confirmed messages
+	config.Producer.Return.Successes = true
+	producer, err := sarama.NewSyncProducer([]string{broker}, config)
+	if err != nil {
+		return nil, nil, err
 	}
-	slog.Warn("a record has no id, so its duplicates will run", "partition", msg.Partition, "offset", msg.Offset)
-	return idem.Identity{}
+	return billing.Publisher(func(ctx context.Context, m idemoutbox.Message) error {
+		_, _, err := producer.(sarama.SyncProducerContext).SendMessageContext(ctx, message(m))
+		if errors.As(err, new(sarama.ConfigurationError)) { // larger than Producer.MaxMessageBytes
+			return idemoutbox.Permanent(err)
+		}
+		return err
+	}), producer.Close, nil
+}
+
+func message(m idemoutbox.Message) *sarama.ProducerMessage {
+	msg := &sarama.ProducerMessage{Topic: m.Topic, Value: sarama.StringEncoder(m.Body)} // nil would be a tombstone
+	if m.Key != "" {
+		msg.Key = sarama.StringEncoder(m.Key)
+	}
+	for name, value := range m.Headers {
+		msg.Headers = append(msg.Headers, sarama.RecordHeader{Key: []byte(name), Value: []byte(value)})
+	}
+	if m.ID != "" {
+		msg.Headers = append(msg.Headers, sarama.RecordHeader{Key: []byte(idemoutbox.IDHeader), Value: []byte(m.ID)})
+	}
+	return msg
 }

@@ -1,95 +1,222 @@
-// Package kafkatest tests the examples for Kafka clients, on kfake.
+// Package kafkatest tests the examples for Kafka clients, on kfake and PostgreSQL.
 package kafkatest
 
 import (
 	"context"
-	"errors"
-	"strings"
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"sync"
 	"testing"
 
+	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/idem-go/idem/examples/internal/billing"
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
-// Consume passes the values of the topic "orders" to charge, in the group "billing", until ctx ends.
-type Consume func(ctx context.Context, broker string, charge func(context.Context, []byte) error) error
+// Serve is an example's service.
+type Serve func(ctx context.Context, broker, databaseURL string) error
 
-// CommitsInOrder tests that a failure is retried, a duplicate is skipped, and a restart goes on
-// with the first record that wasn't handled.
-func CommitsInOrder(t *testing.T, consume Consume) {
-	t.Helper()
-	cluster, producer := start(t)
-	produce(t, producer, "a:1", "b:1", "a:1", "c:1", "d:1")
-	committed := func() int64 { return cluster.GroupInfo("billing").Commits["orders"][0].Offset }
-
-	runs := runUntil(t, cluster, consume, "c:1", map[string]int{"b:1": 1, "c:1": 1})
-	require.Equal(t, []string{"a:1", "b:1", "b:1", "c:1"}, runs)
-	require.EqualValues(t, 3, committed())
-
-	require.Equal(t, []string{"c:1", "d:1"}, runUntil(t, cluster, consume, "d:1", nil))
-	require.EqualValues(t, 5, committed())
-}
-
-// SkipsAborted tests that only the records of committed transactions run.
-func SkipsAborted(t *testing.T, consume Consume) {
-	t.Helper()
-	cluster, producer := start(t, kgo.TransactionalID("shop"))
-	transact := func(end kgo.TransactionEndTry, orders ...string) {
-		require.NoError(t, producer.BeginTransaction())
-		for _, order := range orders {
-			produce(t, producer, order, order) // a batch of two
-		}
-		require.NoError(t, producer.EndTransaction(t.Context(), end))
+// TestService tests a service without kills.
+func TestService(t *testing.T, serve Serve) {
+	t.Parallel()
+	for name, test := range map[string]func(*world, Serve){
+		"duplicates and poison": (*world).testPoison,
+		"a stop":                (*world).testStop,
+		"aborted transactions":  (*world).testAborted,
+		"moving to idemkafka":   (*world).testMove,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(newWorld(t, 1), serve)
+		})
 	}
-	transact(kgo.TryAbort, "a:100", "b:5")
-	transact(kgo.TryCommit, "a:80")
-	transact(kgo.TryAbort, "c:9")
-	transact(kgo.TryCommit, "d:1", "e:1")
-	require.Equal(t, []string{"a:80", "d:1", "e:1"}, runUntil(t, cluster, consume, "e:1", nil))
 }
 
-func start(t *testing.T, producerOpts ...kgo.Opt) (*kfake.Cluster, *kgo.Client) {
-	t.Helper()
-	cluster, err := kfake.NewCluster(kfake.SeedTopics(1, "orders"))
+func (w *world) testPoison(serve Serve) {
+	garbled := order("garbled", "ann", 1)
+	garbled.Value = []byte("{")
+	w.produce(order("a", "ann", 5), order("a", "ann", 5), order("a", "ann", 70), garbled, order("", "ann", 100),
+		order("unstorable", "\x00", 1), order("b", "ann", 2))
+	stop := w.start(serve)
+	w.awaitOwed(7)
+	stop()
+	require.Equal(w.t, []billing.Order{{Account: "ann", Cents: 5}, {Account: "ann", Cents: 2}}, w.events())
+
+	letters := w.read("orders.dead")
+	require.Len(w.t, letters, 4)
+	for i, cause := range []string{"used before by a different message", "JSON", "no header id", "SQLSTATE 22021"} {
+		require.Contains(w.t, headers(letters[i])["idem-error"], cause)
+		require.Equal(w.t, fmt.Sprint("orders/0@", i+2), headers(letters[i])["idem-origin"])
+	}
+	require.Equal(w.t, []string{"garbled", "ann", "{"}, []string{headers(letters[1])["id"], string(letters[1].Key), string(letters[1].Value)})
+}
+
+// testStop stops the service while an order waits for a row.
+func (w *world) testStop(serve Serve) {
+	w.produce(order("a", "ann", 1))
+	stop := w.start(serve)
+	w.awaitOwed(1)
+	tx, err := w.db.BeginTx(w.t.Context(), nil)
+	require.NoError(w.t, err)
+	var locker int
+	require.NoError(w.t, tx.QueryRowContext(w.t.Context(), "SELECT pg_backend_pid() FROM accounts FOR UPDATE").Scan(&locker))
+	w.produce(order("b", "ann", 10), order("c", "bob", 100))
+	testkit.Eventually(w.t, "the order is to wait", func() bool {
+		return w.number("SELECT count(*) FROM pg_stat_activity WHERE $1 = ANY(pg_blocking_pids(pid))", locker) > 0
+	})
+	stop()
+	require.EqualValues(w.t, 1, w.committed())
+
+	require.NoError(w.t, tx.Rollback())
+	stop = w.start(serve)
+	w.awaitOwed(111)
+	stop()
+	require.Len(w.t, w.events(), 3)
+	require.Empty(w.t, w.read("orders.dead"))
+}
+
+func (w *world) testAborted(serve Serve) {
+	producer := w.connect(kgo.TransactionalID("shop"))
+	transact := func(end kgo.TransactionEndTry, orders ...*kgo.Record) {
+		require.NoError(w.t, producer.BeginTransaction())
+		for _, r := range orders {
+			require.NoError(w.t, producer.ProduceSync(w.t.Context(), r, new(*r)).FirstErr()) // a batch of two
+		}
+		require.NoError(w.t, producer.EndTransaction(w.t.Context(), end))
+	}
+	transact(kgo.TryAbort, order("a", "ann", 100), order("b", "ann", 200))
+	transact(kgo.TryCommit, order("a", "ann", 1))
+	transact(kgo.TryAbort, order("c", "ann", 400))
+	transact(kgo.TryCommit, order("d", "ann", 2), order("e", "ann", 4))
+	stop := w.start(serve)
+	w.awaitOwed(7)
+	stop()
+	require.Empty(w.t, w.read("orders.dead"))
+}
+
+// world is a cluster with the service's topics, and a schema.
+type world struct {
+	t           *testing.T
+	cluster     *kfake.Cluster
+	broker      string
+	client      *kgo.Client
+	db          *sql.DB
+	schema      string
+	databaseURL string
+}
+
+func newCluster(t *testing.T, partitions int32) *world {
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(partitions, "orders", "orders.dead", "billed"))
 	require.NoError(t, err)
 	t.Cleanup(cluster.Close)
-	producer, err := kgo.NewClient(append(producerOpts, kgo.SeedBrokers(cluster.ListenAddrs()...))...)
+	w := &world{t: t, cluster: cluster, broker: cluster.ListenAddrs()[0]}
+	w.client = w.connect()
+	return w
+}
+
+func newWorld(t *testing.T, partitions int32) *world {
+	w := newCluster(t, partitions)
+	w.schema, w.databaseURL = testkit.PostgresSchema(t)
+	var err error
+	w.db, err = sql.Open("pgx", w.databaseURL)
 	require.NoError(t, err)
-	t.Cleanup(producer.Close)
-	return cluster, producer
+	t.Cleanup(func() { _ = w.db.Close() })
+	return w
 }
 
-// produce writes orders of the form id:amount.
-func produce(t *testing.T, producer *kgo.Client, orders ...string) {
-	t.Helper()
-	var records []*kgo.Record
-	for _, order := range orders {
-		id, _, _ := strings.Cut(order, ":")
-		records = append(records, &kgo.Record{Topic: "orders", Value: []byte(order), Headers: []kgo.RecordHeader{{Key: "id", Value: []byte(id)}}})
+func (w *world) connect(opts ...kgo.Opt) *kgo.Client {
+	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(w.broker))...)
+	require.NoError(w.t, err)
+	w.t.Cleanup(client.Close)
+	return client
+}
+
+func (w *world) start(serve Serve) (stop func()) {
+	ctx, cancel := context.WithCancel(w.t.Context())
+	done := make(chan error, 1)
+	go func() { done <- serve(ctx, w.broker, w.databaseURL) }()
+	stop = sync.OnceFunc(func() {
+		cancel()
+		require.NoError(w.t, testkit.Receive(w.t, "the service is to stop", done))
+	})
+	w.t.Cleanup(stop)
+	return stop
+}
+
+func order(id, account string, cents int) *kgo.Record {
+	value, _ := json.Marshal(billing.Order{Account: account, Cents: cents}) // can't fail
+	return &kgo.Record{Topic: "orders", Key: []byte(account), Value: value, Headers: []kgo.RecordHeader{{Key: "id", Value: []byte(id)}}}
+}
+
+func (w *world) produce(records ...*kgo.Record) {
+	require.NoError(w.t, w.client.ProduceSync(w.t.Context(), records...).FirstErr())
+}
+
+func (w *world) number(query string, args ...any) (n int) {
+	require.NoError(w.t, w.db.QueryRowContext(w.t.Context(), query, args...).Scan(&n))
+	return n
+}
+
+// owed returns the sum of all accounts.
+func (w *world) owed() int {
+	if w.number("SELECT count(to_regclass('accounts'))") == 0 {
+		return 0
 	}
-	require.NoError(t, producer.ProduceSync(t.Context(), records...).FirstErr())
+	return w.number("SELECT coalesce(sum(owed), 0) FROM accounts")
 }
 
-// runUntil stops the consumer during the run of last, and returns all runs. Each order fails as
-// often as failures says.
-func runUntil(t *testing.T, cluster *kfake.Cluster, consume Consume, last string, failures map[string]int) (runs []string) {
-	t.Helper()
-	ctx, stop := context.WithTimeout(t.Context(), testkit.Patience)
-	defer stop()
-	require.NoError(t, consume(ctx, cluster.ListenAddrs()[0], func(_ context.Context, value []byte) error {
-		order := string(value)
-		runs = append(runs, order)
-		if order == last {
-			stop()
+func (w *world) awaitOwed(cents int) {
+	testkit.Eventually(w.t, fmt.Sprint(cents, " cents are to be owed"), func() bool { return w.owed() >= cents })
+	require.Equal(w.t, cents, w.owed())
+}
+
+// committed returns the sum of the group's offsets.
+func (w *world) committed() (sum int64) {
+	for _, commit := range w.cluster.GroupInfo("billing").Commits["orders"] {
+		sum += commit.Offset
+	}
+	return sum
+}
+
+// read returns what a topic has now.
+func (w *world) read(topic string) (records []*kgo.Record) {
+	var n int64
+	for _, p := range w.cluster.PartitionInfos(topic) {
+		n += p.HighWatermark
+	}
+	consumer := w.connect(kgo.ConsumeTopics(topic))
+	for int64(len(records)) < n {
+		fetches := consumer.PollFetches(w.t.Context())
+		require.NoError(w.t, fetches.Err())
+		records = append(records, fetches.Records()...)
+	}
+	return records
+}
+
+// events returns the published events, without the duplicates that their ids show.
+func (w *world) events() (orders []billing.Order) {
+	seen := make(map[string]bool)
+	for _, r := range w.read("billed") {
+		if id := headers(r)[idemoutbox.IDHeader]; !seen[id] {
+			seen[id] = true
+			var o billing.Order
+			require.NoError(w.t, json.Unmarshal(r.Value, &o))
+			orders = append(orders, o)
 		}
-		if failures[order] > 0 {
-			failures[order]--
-			return errors.New("the bank is closed")
-		}
-		return nil
-	}))
-	return runs
+	}
+	return orders
+}
+
+func headers(r *kgo.Record) map[string]string {
+	all := make(map[string]string)
+	for _, h := range r.Headers {
+		all[h.Key] = string(h.Value)
+	}
+	return all
 }
