@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -121,9 +122,14 @@ func (d *Delivery) Header(name string) string {
 func (d *Delivery) Group() string { return d.inferGroup(d.part.name) }
 
 // ByKey is for Receiver.Group: the keys of a partition are handled concurrently, the records of
-// each key one at a time, in order. A record without a key has no group.
+// each key one at a time, in order. Records without a key have no group, so they all run
+// concurrently; the first one is logged.
 func ByKey(d *Delivery) string {
 	if len(d.record.Key) == 0 {
+		if !d.source.keylessLogged.Swap(true) {
+			d.source.log(slog.LevelWarn, "idemkafka: ByKey found a record without a key", "record", d.String(),
+				"hint", "such records run concurrently and in any order; lock the rows that they change, or group by a field such as the account")
+		}
 		return ""
 	}
 	return d.inferGroup(d.part.name + "/" + string(d.record.Key))

@@ -52,7 +52,18 @@ func TestGroups(t *testing.T) {
 	d := delivered(t, &kgo.Record{Key: []byte("a")})
 	assert.Equal(t, "orders/3", d.Group())
 	assert.Equal(t, "orders/3/a", ByKey(d))
-	assert.Empty(t, ByKey(delivered(t, &kgo.Record{})), "a record without a key has no group")
+}
+
+func TestByKeyWarnsOnceOfRecordsWithoutAKey(t *testing.T) {
+	var log testkit.Log
+	d := NewDelivery(&kgo.Record{Topic: topic, Key: []byte("a")}, WithLogger(log.Logger()))
+	ByKey(d)
+	assert.Empty(t, log.String())
+	d.record.Key = nil
+	for range 2 {
+		assert.Empty(t, ByKey(d), "it has no group")
+	}
+	assert.Len(t, log.Lines("WARN", "without a key", "orders/0@0"), 1)
 }
 
 // The race detector notices what is read without the lock.

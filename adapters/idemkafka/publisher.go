@@ -23,7 +23,8 @@ type Publisher struct {
 }
 
 // NewPublisher returns a publisher that produces with client, which the caller closes. To keep
-// the order of a key, the client's partitioner must go by keys, as the default does.
+// the order of a key, the client's partitioner must go by keys, as the default does. If another
+// client has written the topic so far, it must hash them as that one did: see docs/own-client.md.
 //
 // With kgo.LeaderAck, which is logged, a failover can lose confirmed messages. If the client is
 // transactional, flushes manually or asks for no acks, the publisher sends messages one at a time

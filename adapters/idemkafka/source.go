@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -31,6 +32,7 @@ type Source struct {
 	commitWarnings   backoff.Throttle
 	health           health
 	inheritingTopics sync.Map // the names of those whose inherited idem-id has been logged
+	keylessLogged    atomic.Bool
 
 	// These are set once, under mu, when the client is made.
 	client   *kgo.Client
