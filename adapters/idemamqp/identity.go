@@ -33,6 +33,15 @@ func (d *Delivery) noteIdentity(id string) {
 	d.session.limit.identified(d, id)
 }
 
+// fallbackID is the id of a message in which a reader finds none. MassTransit copies an id that was
+// never set to MessageId, where all such messages would share it.
+func (d *Delivery) fallbackID() string {
+	if d.msg.MessageId == "00000000-0000-0000-0000-000000000000" {
+		return ""
+	}
+	return d.msg.MessageId
+}
+
 // idMessage returns the message for an [idemid.Func].
 func (d *Delivery) idMessage() idemid.Message {
 	header := func(name string) string {

@@ -34,3 +34,9 @@ func TestTheIDsOfOtherProducers(t *testing.T) {
 
 	require.ErrorIs(t, Run(t.Context(), dial, q.name, b.Receiver, 1, WithIDFrom(nil)), idem.ErrInvalidOption)
 }
+
+func TestTheNilUUIDIsNoFallback(t *testing.T) {
+	for messageID, want := range map[string]string{"m1": "m1", "00000000-0000-0000-0000-000000000000": ""} {
+		assert.Equal(t, want, NewDelivery("orders", amqp.Delivery{MessageId: messageID}).fallbackID())
+	}
+}

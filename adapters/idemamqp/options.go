@@ -45,7 +45,8 @@ func WithID(id func(*amqp.Delivery) string) Option {
 }
 
 // WithIDFrom reads the id that another producer has given a message, as [idemid.CloudEvents] does.
-// A message without one has its MessageId, and Run warns once. It replaces [WithID].
+// A message without one has its MessageId, unless that is the nil UUID, and Run warns once. It
+// replaces [WithID].
 //
 // read sees binary and integer headers as text, and ContentType as the header content-type.
 func WithIDFrom(read idemid.Func) Option {
@@ -55,7 +56,7 @@ func WithIDFrom(read idemid.Func) Option {
 		}
 		reader := idreader.New(read)
 		c.id = func(d *Delivery) (string, error) {
-			return reader.ID(d.idMessage(), func() string { return d.msg.MessageId }, d.session.consumer.logger, d.queue)
+			return reader.ID(d.idMessage(), d.fallbackID, d.session.consumer.logger, d.queue)
 		}
 	}
 }

@@ -59,7 +59,7 @@ func ExampleStore_InTx() {
 		panic(err)
 	}
 	http.Handle("POST /payments", payments.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		tx := r.Context().Value(txKey{}).(*sql.Tx)
+		tx := r.Context().Value(txKey{}).(sqlstore.DBTX) // which has no Commit
 		if _, err := tx.ExecContext(r.Context(), "INSERT INTO payments (amount) VALUES (5)"); err != nil {
 			http.Error(w, "try again later", http.StatusInternalServerError) // rolls back
 			return
