@@ -86,7 +86,7 @@ func ExamplePublisher_WithHook() {
 		out.Header.Set("Event-Id", m.ID)
 		return nil
 	})
-	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher}
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher, Drain: 5 * time.Second}
 	if err := relay.Run(context.Background()); err != nil {
 		log.Print(err)
 	}

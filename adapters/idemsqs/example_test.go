@@ -62,7 +62,7 @@ func ExampleNewPublisher() {
 		config aws.Config       // from LoadDefaultConfig of aws-sdk-go-v2/config
 		outbox idemoutbox.Store // from NewOutbox of pgstore or sqlstore
 	)
-	relay := &idemoutbox.Relay{Store: outbox, Publisher: idemsqs.NewPublisher(sqs.NewFromConfig(config))}
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: idemsqs.NewPublisher(sqs.NewFromConfig(config)), Drain: 5 * time.Second}
 	if err := relay.Run(context.Background()); err != nil {
 		log.Print(err)
 	}
@@ -93,7 +93,7 @@ func ExamplePublisher_WithHook() {
 			out.MessageBody = aws.String(base64.StdEncoding.EncodeToString(m.Body))
 			return nil
 		})
-	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher}
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher, Drain: 5 * time.Second}
 	if err := relay.Run(context.Background()); err != nil {
 		log.Print(err)
 	}
