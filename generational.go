@@ -24,11 +24,11 @@ type Generational struct {
 	config config
 	start  time.Time
 	clock  *steadyClock // nil: the standard one
-	seed   maphash.Seed
+	keys   *idset.Keys
 	shards []atomic.Pointer[shard] // each is made when it is first needed
 
-	unidentified     atomic.Uint64
-	nextFloodWarning atomic.Int64 // on the guard's clock
+	unidentified atomic.Uint64
+	nextWarning  struct{ idsEvicted, claimsEvicted, claimsExpired atomic.Int64 } // on the guard's clock
 }
 
 var _ IdempotencyGuard = (*Generational)(nil)
@@ -54,16 +54,16 @@ func newGenerational(c config, queue string) *Generational {
 		g.clock = &steadyClock{clock: c.clock, last: c.clock.Now()}
 	}
 	g.start = time.Now()
-	g.seed = maphash.MakeSeed()
+	g.keys = &idset.Keys{Seed: maphash.MakeSeed()}
 	g.shards = make([]atomic.Pointer[shard], shardCount(c.maxTracked))
 	return g
 }
 
-// shardCount returns how many shards there are, a power of two. Each is for at least
-// 1,024 ids: the fewer there are, the less evenly the hash spreads them.
+// shardCount returns how many shards there are, a power of two. The fewer ids each is for, the less
+// evenly the hash spreads them. Up to 64 keep callers apart; more only shorten the pause in which
+// a large shard grows.
 func shardCount(maxTracked int) int {
-	const maxShards, minIDs = 64, 1024
-	n := min(maxShards, max(1, maxTracked/minIDs))
+	n := max(1, min(64, maxTracked/1024), min(256, maxTracked/16384))
 	return 1 << (bits.Len(uint(n)) - 1)
 }
 
@@ -77,13 +77,13 @@ func (g *Generational) now() time.Duration {
 	return time.Since(g.start)
 }
 
-// find sets k to the key of an id, and returns the shard for it.
-func (g *Generational) find(id Identity, k *idset.Key) *shard {
+// find returns the key of an id, and the shard for it.
+func (g *Generational) find(id Identity, scratch *idset.Scratch) (*shard, idset.Key) {
 	if g.config.identity == IDOnly {
 		id.Destination = ""
 	}
-	k.Set(g.seed, id.ID, id.Destination)
-	return g.shard(k.Hash)
+	k := g.keys.Make(id.ID, id.Destination, scratch)
+	return g.shard(k.Hash), k
 }
 
 func (g *Generational) shard(hash uint64) *shard {
@@ -91,25 +91,61 @@ func (g *Generational) shard(hash uint64) *shard {
 	if s := slot.Load(); s != nil {
 		return s
 	}
-	slot.CompareAndSwap(nil, newShard(&g.config, g.seed, g.config.maxTracked/2/len(g.shards)))
+	slot.CompareAndSwap(nil, newShard(&g.config, g.keys.Seed, g.config.maxTracked/2/len(g.shards)))
 	return slot.Load()
 }
 
 // lockForLookup is s.lock(g.now()), but reads the clock while the memory for k is being
 // loaded: these two are the slowest parts of a look-up.
-func (g *Generational) lockForLookup(s *shard, k *idset.Key) time.Duration {
+func (g *Generational) lockForLookup(s *shard, k idset.Key) time.Duration {
 	if g.clock != nil {
 		return s.lock(g.now()) // user code must not run under the lock
 	}
 	s.mu.Lock()
-	s.inFlight.young.Prefetch(k)
-	s.completed.young.Prefetch(k)
-	s.completed.old.Prefetch(k)
+	idset.Prefetch(k, s.completed.young, s.completed.old)
 	return s.advance(time.Since(g.start))
 }
 
+// unlock unlocks a shard, and then warns of what it has dropped.
+func (g *Generational) unlock(ctx context.Context, s *shard) {
+	if s.losses == 0 {
+		s.mu.Unlock()
+		return
+	}
+	losses, now, horizon := s.losses, s.latest, s.completed.horizon(s.latest)
+	s.losses = 0
+	s.mu.Unlock()
+	g.warn(ctx, losses, now, horizon)
+}
+
+// warn logs each kind of loss once in five minutes at most.
+func (g *Generational) warn(ctx context.Context, losses loss, now, horizon time.Duration) {
+	isDue := func(kind loss, next *atomic.Int64) bool {
+		due := next.Load()
+		return losses&kind != 0 && int64(now) >= due && next.CompareAndSwap(due, int64(now+5*time.Minute))
+	}
+	c := &g.config
+	if isDue(idsEvicted, &g.nextWarning.idsEvicted) {
+		const headroom = 1.3 // the shards don't fill evenly
+		tooFast := max(1, float64(c.window/2)/float64(max(horizon, time.Millisecond)))
+		needed := math.Ceil(float64(c.maxTracked)*tooFast*headroom/1000) * 1000
+		logging.Log(ctx, g.Logger(), slog.LevelWarn, "idem: the guard is full and forgets ids early",
+			"remembers", horizon, "window", c.window, "max_tracked", c.maxTracked,
+			"hint", fmt.Sprintf("if this rate lasts, use WithMaxTracked(%.0f) or a shorter window; "+
+				"a burst, such as a backlog, needs only its own size and a quarter more", needed))
+	}
+	if isDue(claimsEvicted, &g.nextWarning.claimsEvicted) {
+		logging.Log(ctx, g.Logger(), slog.LevelWarn, "idem: the guard has too many claims in flight and drops some, so their duplicates can run",
+			"max_tracked", c.maxTracked, "hint", "settle each claim, or set WithMaxTracked to 2.5 times the claims in flight")
+	}
+	if isDue(claimsExpired, &g.nextWarning.claimsExpired) {
+		logging.Log(ctx, g.Logger(), slog.LevelWarn, "idem: a claim has outlasted its lease and is dropped, so its duplicates can run",
+			"lease", c.lease, "hint", "settle each claim, and set WithLease to more than the slowest handler takes")
+	}
+}
+
 // TryBegin claims a message, or tells why it can't; see [IdempotencyGuard].
-func (g *Generational) TryBegin(_ context.Context, id Identity) (Claim, State) {
+func (g *Generational) TryBegin(ctx context.Context, id Identity) (Claim, State) {
 	if g.off() {
 		return Claim{}, Begun
 	}
@@ -117,47 +153,27 @@ func (g *Generational) TryBegin(_ context.Context, id Identity) (Claim, State) {
 		g.unidentified.Add(1)
 		return Claim{}, Begun
 	}
-	var k idset.Key
-	s := g.find(id, &k)
-	now := g.lockForLookup(s, &k)
-	token, state := s.tryBegin(now, &k)
-	s.mu.Unlock()
+	s, k := g.find(id, new(idset.Scratch))
+	now := g.lockForLookup(s, k)
+	token, state := s.tryBegin(now, k)
+	g.unlock(ctx, s)
 	if state != Begun {
 		return Claim{}, state
 	}
 	return Claim{id: id, token: token, hash: k.Hash}, Begun
 }
 
-// Complete records that the message is handled. It has no effect on a claim whose
-// lease is over.
+// Complete records that the message is handled. It has no effect on a claim that the guard has
+// dropped with a warning, because its lease was over or too many were in flight.
 func (g *Generational) Complete(ctx context.Context, c Claim) {
 	if g.off() || c.token == 0 {
 		return
 	}
 	s := g.shard(c.hash)
 	now := s.lock(g.now())
-	early := s.completed.early
 	done := s.complete(now, &c)
-	forgot, horizon := s.completed.early > early, s.completed.horizon(now)
-	s.mu.Unlock()
+	g.unlock(ctx, s)
 	wake(done)
-	if forgot {
-		g.warnOfFlood(ctx, now, horizon)
-	}
-}
-
-// warnOfFlood logs that a generation was filled within horizon, instead of half a window.
-func (g *Generational) warnOfFlood(ctx context.Context, now, horizon time.Duration) {
-	const interval, headroom = 5 * time.Minute, 1.3 // the shards don't fill evenly
-	due := g.nextFloodWarning.Load()
-	if int64(now) < due || !g.nextFloodWarning.CompareAndSwap(due, int64(now+interval)) {
-		return
-	}
-	tooFast := max(1, float64(g.config.window/2)/float64(max(horizon, time.Millisecond)))
-	needed := math.Ceil(float64(g.config.maxTracked)*tooFast*headroom/1000) * 1000
-	logging.Log(ctx, g.Logger(), slog.LevelWarn, "idem: the guard is full and forgets ids early",
-		"remembers", horizon, "window", g.config.window, "max_tracked", g.config.maxTracked,
-		"hint", fmt.Sprintf("at this rate, use WithMaxTracked(%.0f) or a shorter window", needed))
 }
 
 // Release gives the claim up: the message may run again. It doesn't read the clock, so it
@@ -187,11 +203,10 @@ func (g *Generational) Wait(ctx context.Context, id Identity) error {
 	if g.off() || id.ID == "" {
 		return nil
 	}
-	var k idset.Key
-	s := g.find(id, &k)
+	s, k := g.find(id, new(idset.Scratch))
 	now := s.lock(g.now())
-	done, atMost := s.wait(now, &k)
-	s.mu.Unlock()
+	done, atMost := s.wait(now, k)
+	g.unlock(ctx, s)
 	if done == nil {
 		return nil
 	}
@@ -216,11 +231,10 @@ func (g *Generational) Forget(id Identity) bool {
 	if g.off() || id.ID == "" {
 		return false
 	}
-	var k idset.Key
-	s := g.find(id, &k)
+	s, k := g.find(id, new(idset.Scratch))
 	s.lock(g.now())
-	defer s.mu.Unlock()
-	return s.forget(&k)
+	defer g.unlock(context.Background(), s)
+	return s.forget(k)
 }
 
 // Lease returns for how long a message stays in flight at least; see [WithLease].
@@ -260,14 +274,14 @@ type Stats struct {
 
 	DuplicatesInFlight  uint64 // answers InFlight of TryBegin
 	DuplicatesCompleted uint64 // answers Completed of TryBegin
-	// DuplicatesLate is how many of these were in the older of the two sets of ids. As a
-	// share of DuplicatesCompleted it is the mean age of the duplicates, in halves of the
-	// window: the closer it gets to 1, the more of them come too late to be found.
+	// DuplicatesLate is how many of these came in a later half of the window than their original,
+	// or after a flood had filled its set. As a share of DuplicatesCompleted it is the mean age of the
+	// duplicates, in halves of the window: the closer it gets to 1, the more come too late to be found.
 	DuplicatesLate uint64
 
 	Unidentified   uint64 // messages without an id
 	EarlyRotations uint64 // how often some ids were forgotten early, because there were too many
-	LeasesExpired  uint64 // claims that were not settled in time
+	LeasesExpired  uint64 // claims that were dropped: their lease was over, or too many were in flight
 }
 
 // Stats returns what the guard holds now and what it has done.
@@ -280,7 +294,7 @@ func (g *Generational) Stats() Stats {
 	for i := range g.shards {
 		if s := g.shards[i].Load(); s != nil {
 			s.addTo(&total, s.lock(now))
-			s.mu.Unlock()
+			g.unlock(context.Background(), s)
 		}
 	}
 	return total

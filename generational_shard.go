@@ -12,13 +12,34 @@ import (
 
 // shard has all that the guard knows of its share of the ids.
 type shard struct {
-	mu        sync.Mutex    // protects the rest
-	latest    time.Duration // time of the calls so far
-	token     uint64        // of the latest claim
+	// A duplicate writes only these, which share a cache line.
+	mu     sync.Mutex    // protects the rest
+	latest time.Duration // time of the calls so far
+	counts counts
+
+	token     uint64 // of the latest claim
 	inFlight  generations[*idset.Claims]
 	completed generations[*idset.Set]
-	counts    Stats // the counters only
+	due       time.Duration // nothing expires before
+	halves    int64         // of a window, since the guard's start
+	losses    loss          // that the guard has yet to warn of
+
+	_ [48]byte // makes 256 bytes, so that the allocator aligns a shard to a cache line
 }
+
+// counts are the counters of [Stats].
+type counts struct {
+	duplicatesCompleted, duplicatesLate, duplicatesInFlight, begun, completed, released uint64
+}
+
+// loss is a set of reasons for which a shard has dropped something before its time.
+type loss uint8
+
+const (
+	idsEvicted loss = 1 << iota
+	claimsEvicted
+	claimsExpired
+)
 
 func newShard(c *config, seed maphash.Seed, limit int) *shard {
 	twoLeases := c.lease + min(c.lease, math.MaxInt64-c.lease)
@@ -39,27 +60,62 @@ func (s *shard) lock(now time.Duration) time.Duration {
 // advance is lock for a shard that is locked already.
 func (s *shard) advance(now time.Duration) time.Duration {
 	s.latest = max(s.latest, now)
-	s.inFlight.expire(s.latest)
-	s.completed.expire(s.latest)
+	if s.latest >= s.due {
+		s.expire(s.latest)
+	}
 	return s.latest
 }
 
+// expire does all that depends on the time alone, and notes when that is next due.
+func (s *shard) expire(now time.Duration) {
+	if s.inFlight.expire(now) {
+		s.losses |= claimsExpired
+	}
+	s.completed.expire(now)
+	half := s.completed.half()
+	if halves := int64(now / half); halves > s.halves {
+		s.halves = halves
+		s.markLate()
+	}
+	s.due = now + min(s.inFlight.left(now, s.inFlight.oldStart), s.completed.left(now, s.completed.oldStart), half-now%half)
+}
+
+// markLate makes each later duplicate of the completed ids count as late. That happens each half
+// window, at times that don't depend on the ids. So the chance that it comes between an id and its
+// duplicate is their distance in half windows, however quiet the queue is.
+func (s *shard) markLate() {
+	s.completed.young.Mark()
+	s.completed.old.Mark()
+}
+
 // tryBegin returns the token of a new claim with Begun.
-func (s *shard) tryBegin(now time.Duration, k *idset.Key) (token uint64, state State) {
-	if young := s.completed.young.Has(k); young || s.completed.old.Has(k) {
-		s.counts.DuplicatesCompleted++
-		if !young {
-			s.counts.DuplicatesLate++
+func (s *shard) tryBegin(now time.Duration, k idset.Key) (token uint64, state State) {
+	found, late := s.completed.young.Has(k)
+	if !found {
+		found, late = s.completed.old.Has(k)
+	}
+	if found {
+		s.counts.duplicatesCompleted++
+		if late {
+			s.counts.duplicatesLate++
 		}
 		return 0, Completed
 	}
 	if s.inFlight.young.Find(k) >= 0 || s.inFlight.old.Find(k) >= 0 {
-		s.counts.DuplicatesInFlight++
+		s.counts.duplicatesInFlight++
 		return 0, InFlight
 	}
-	s.counts.Begun++
+	s.inFlight.young.PrefetchForAdd(k)
+	s.completed.young.PrefetchForAdd(k)
+	if s.inFlight.isHalfOver(now) && s.inFlight.rotate(now) {
+		s.losses |= claimsExpired
+	}
+	if s.inFlight.young.Full() && s.inFlight.rotate(now) {
+		s.losses |= claimsEvicted
+	}
+	s.counts.begun++
 	s.token++
-	s.inFlight.forNew(now).Add(k, s.token)
+	s.inFlight.young.Add(k, s.token)
 	return s.token, Begun
 }
 
@@ -79,9 +135,22 @@ func (s *shard) complete(now time.Duration, c *Claim) (done chan struct{}) {
 	if i < 0 {
 		return nil
 	}
-	s.counts.Completed++
-	s.completed.forNew(now).Add(claims.Key(i))
+	s.counts.completed++
+	s.remember(now, claims.Key(i))
 	return claims.Remove(i)
+}
+
+func (s *shard) remember(now time.Duration, k idset.Key) {
+	if s.completed.isHalfOver(now) {
+		s.completed.rotate(now)
+	}
+	if s.completed.young.Full() {
+		s.markLate() // in a flood, ids are old before their time
+		if s.completed.rotate(now) {
+			s.losses |= idsEvicted
+		}
+	}
+	s.completed.young.Add(k)
 }
 
 func (s *shard) release(c *Claim) (done chan struct{}) {
@@ -89,13 +158,13 @@ func (s *shard) release(c *Claim) (done chan struct{}) {
 	if i < 0 {
 		return nil
 	}
-	s.counts.Released++
+	s.counts.released++
 	return claims.Remove(i)
 }
 
 // wait returns a channel that is closed when the claim for k ends, and how long that can
 // take at most. The channel is nil if k is not in flight.
-func (s *shard) wait(now time.Duration, k *idset.Key) (done <-chan struct{}, atMost time.Duration) {
+func (s *shard) wait(now time.Duration, k idset.Key) (done <-chan struct{}, atMost time.Duration) {
 	if i := s.inFlight.young.Find(k); i >= 0 {
 		return s.inFlight.young.Done(i), s.inFlight.left(now, s.inFlight.youngStart)
 	}
@@ -105,7 +174,7 @@ func (s *shard) wait(now time.Duration, k *idset.Key) (done <-chan struct{}, atM
 	return nil, 0
 }
 
-func (s *shard) forget(k *idset.Key) bool {
+func (s *shard) forget(k idset.Key) bool {
 	return s.completed.young.Remove(k) || s.completed.old.Remove(k)
 }
 
@@ -115,14 +184,14 @@ func (s *shard) addTo(total *Stats, now time.Duration) {
 	total.Tracked += s.completed.young.Len() + s.completed.old.Len()
 	total.InFlight += inFlight
 	total.Horizon = min(total.Horizon, s.completed.horizon(now))
-	total.Begun += s.counts.Begun
-	total.Completed += s.counts.Completed
-	total.Released += s.counts.Released
-	total.DuplicatesInFlight += s.counts.DuplicatesInFlight
-	total.DuplicatesCompleted += s.counts.DuplicatesCompleted
-	total.DuplicatesLate += s.counts.DuplicatesLate
+	total.Begun += s.counts.begun
+	total.Completed += s.counts.completed
+	total.Released += s.counts.released
+	total.DuplicatesInFlight += s.counts.duplicatesInFlight
+	total.DuplicatesCompleted += s.counts.duplicatesCompleted
+	total.DuplicatesLate += s.counts.duplicatesLate
 	total.EarlyRotations += s.completed.early
-	total.LeasesExpired += s.counts.Begun - s.counts.Completed - s.counts.Released - uint64(inFlight)
+	total.LeasesExpired += s.counts.begun - s.counts.completed - s.counts.released - uint64(inFlight)
 }
 
 // generations decides when ids are forgotten. They carry no times. They are in two sets:
@@ -138,7 +207,6 @@ type generations[S set] struct {
 }
 
 type set interface {
-	Full() bool
 	Len() int
 	Reset(expected int)
 }
@@ -152,36 +220,35 @@ func newGenerations[S set](life time.Duration, young, old S) generations[S] {
 // half returns half a life, rounded up.
 func (g *generations[S]) half() time.Duration { return g.life - g.life/2 }
 
-// expire forgets the sets whose life is over.
-func (g *generations[S]) expire(now time.Duration) {
+// expire forgets the sets whose life is over, and reports whether they held any id.
+func (g *generations[S]) expire(now time.Duration) (dropped bool) {
 	if now-g.oldStart < g.life {
-		return
+		return false
 	}
+	dropped = g.old.Len() > 0
 	g.old.Reset(g.young.Len())
 	g.oldStart = g.youngStart // it is empty, so it can end with the young one
 	if now-g.youngStart >= g.life {
+		dropped = dropped || g.young.Len() > 0
 		g.young.Reset(0)
 		g.youngStart, g.oldStart = now, now
 	}
+	return dropped
 }
 
-// forNew returns the set that takes an id now.
-func (g *generations[S]) forNew(now time.Duration) S {
-	if now-g.youngStart >= g.half() || g.young.Full() {
-		g.rotate(now)
-	}
-	return g.young
-}
+// isHalfOver reports whether the young set is too old for a new id. Then rotate is due.
+func (g *generations[S]) isHalfOver(now time.Duration) bool { return now-g.youngStart >= g.half() }
 
-// rotate makes the young set the old one, and forgets what the old one held.
-func (g *generations[S]) rotate(now time.Duration) {
-	if now-g.youngStart < g.half() && g.old.Len() > 0 {
+// rotate makes the young set the old one, and reports whether the old one held any id.
+func (g *generations[S]) rotate(now time.Duration) (dropped bool) {
+	if dropped = g.old.Len() > 0; dropped && !g.isHalfOver(now) {
 		g.early++
 		g.lostUntil = g.youngStart
 	}
 	g.old.Reset(g.young.Len())
 	g.young, g.old = g.old, g.young
 	g.youngStart, g.oldStart = now, g.youngStart
+	return dropped
 }
 
 // left returns how much is left of the life of a set.

@@ -50,19 +50,36 @@ func TestPromise9ANewGuardTakesLessThan4KiB(t *testing.T) {
 	}
 }
 
-func TestPromise9AnIDOf36BytesTakesAtMost56BytesAtTheCeiling(t *testing.T) {
+func TestPromise9AUUIDTakesAtMost52BytesWithADozenDestinations(t *testing.T) {
 	for _, m := range []int{2000, 20_000, 100_000} {
 		for _, n := range []int{m * 95 / 100, 2 * m} { // nearly full, and in a flood
 			ids := numberedUpTo(n)
+			for i := range ids {
+				ids[i].Destination = "SHIPMENTS/label-printer-zone-" + string(rune('a'+i%12))
+			}
 			size := heapOf(func() *idem.Generational {
 				g := newGuard(t, idem.WithMaxTracked(m))
 				complete(t, g, ids...)
 				return g
 			})
-			t.Logf("M=%d after %d ids: %.1f bytes for each", m, n, float64(size)/float64(min(n, m)))
-			require.LessOrEqual(t, size, 56*min(n, m), "M=%d", m)
+			t.Logf("M=%d after %d ids: %.1f bytes for each", m, n, float64(size)/float64(m))
+			require.LessOrEqual(t, size, 52*m, "M=%d", m)
 		}
 	}
+}
+
+func TestEndlessDestinationsStayExactAndBounded(t *testing.T) {
+	const m = 2000
+	size := heapOf(func() *idem.Generational {
+		g := newGuard(t, idem.WithMaxTracked(m))
+		for i := range 10 * m {
+			id := idem.IDAt("reply", numbered(i).ID+strings.Repeat("q", i%2*2000))
+			complete(t, g, id)
+			require.Equal(t, idem.Completed, look(g, id))
+		}
+		return g
+	})
+	require.Less(t, size, 60*m)
 }
 
 func TestPromise9ASteadyStateAllocatesNothing(t *testing.T) {

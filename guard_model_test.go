@@ -28,15 +28,18 @@ type model struct {
 	w, l      time.Duration
 	m         int
 	ids       []idem.Identity
-	completed map[idem.Identity]completion
+	completed map[idem.Identity]*completion
 	inFlight  map[idem.Identity]*flight
 	claims    []idem.Claim // all that were given
 	count     int          // of completions
+	log       *testkit.Log
 }
 
 type completion struct {
-	at    time.Duration
-	count int
+	at      time.Duration
+	count   int
+	newer   int  // ids that were completed later, and not forgotten
+	crowded bool // there have been M/2 of them
 }
 
 type flight struct {
@@ -46,13 +49,17 @@ type flight struct {
 }
 
 func newModel(t *testing.T, m int, w, l time.Duration) *model {
-	g, clock := newClockedGuard(t, idem.WithMaxTracked(m), idem.WithWindow(w), idem.WithLease(l))
+	log := new(testkit.Log)
+	g, clock := newClockedGuard(t, idem.WithMaxTracked(m), idem.WithWindow(w), idem.WithLease(l), idem.WithLogger(log.Logger()))
 	model := &model{
-		t: t, g: g, clock: clock, m: m, w: w, l: l,
-		completed: map[idem.Identity]completion{}, inFlight: map[idem.Identity]*flight{},
+		t: t, g: g, clock: clock, m: m, w: w, l: l, log: log,
+		completed: map[idem.Identity]*completion{}, inFlight: map[idem.Identity]*flight{},
+	}
+	for i := range m % 3 * 45 { // so that all, some or none of the model's destinations get a number
+		look(g, idem.IDAt("reply", fmt.Sprint(i)))
 	}
 	for i := range 2*m + 3 {
-		model.ids = append(model.ids, idem.IDAt(fmt.Sprint(i), strings.Repeat("d", i%3*40)))
+		model.ids = append(model.ids, idem.IDAt(fmt.Sprint(i/7), strings.Repeat("d", i%7*15)))
 	}
 	return model
 }
@@ -68,7 +75,11 @@ func (m *model) step(action, arg byte) {
 		if f := m.inFlight[id]; f != nil {
 			m.g.Complete(context.Background(), f.claim)
 			m.count++
-			m.completed[id] = completion{m.now, m.count}
+			for _, c := range m.completed {
+				c.newer++
+				c.crowded = c.crowded || c.newer >= m.m/2
+			}
+			m.completed[id] = &completion{at: m.now, count: m.count}
 			delete(m.inFlight, id)
 		}
 	case 9:
@@ -95,7 +106,7 @@ func (m *model) step(action, arg byte) {
 
 func (m *model) mustKnow(id idem.Identity) bool {
 	c, ok := m.completed[id]
-	return ok && m.now-c.at < m.w/2 && m.count-c.count < m.m/2
+	return ok && m.now-c.at < m.w/2 && !c.crowded
 }
 
 func (m *model) mayKnow(id idem.Identity) bool {
@@ -158,12 +169,18 @@ func (m *model) forget(id idem.Identity) {
 	forgotten := m.g.Forget(id)
 	require.True(m.t, forgotten || !must, "not forgotten")
 	require.True(m.t, !forgotten || may, "forgotten")
+	for _, c := range m.completed {
+		if forgotten && c.count < m.completed[id].count {
+			c.newer--
+		}
+	}
 	delete(m.completed, id)
 }
 
 func (m *model) checkStats() {
 	s := m.g.Stats()
 	requireBalance(m.t, s)
+	require.Equal(m.t, s.LeasesExpired > 0, len(m.log.Lines("duplicates can run")) > 0, "a dropped claim is logged")
 	require.LessOrEqual(m.t, s.Tracked, min(m.m, len(m.completed)))
 	require.LessOrEqual(m.t, s.InFlight, min(m.m, len(m.inFlight)))
 	require.LessOrEqual(m.t, s.Horizon, m.w-m.w/2)
@@ -221,6 +238,9 @@ func concurrently(n int, fn func(rnd *rand.Rand)) {
 	wg.Wait()
 }
 
+// atOwnQueue returns ids for whose destinations the callers race, with more of them than get a number.
+func atOwnQueue(i int) idem.Identity { return idem.IDAt(fmt.Sprint(i%2), fmt.Sprint("queue-", i/2)) }
+
 func TestOneHolderAtATimeAndNoneAfterCompletion(t *testing.T) {
 	const ids = 500
 	var held, completed [ids]atomic.Bool
@@ -228,7 +248,7 @@ func TestOneHolderAtATimeAndNoneAfterCompletion(t *testing.T) {
 	concurrently(8, func(rnd *rand.Rand) {
 		for range 10_000 {
 			i := rnd.IntN(ids)
-			claim, state := g.TryBegin(ctx, numbered(i))
+			claim, state := g.TryBegin(ctx, atOwnQueue(i))
 			if state != idem.Begun {
 				continue
 			}
@@ -250,11 +270,12 @@ func TestOneHolderAtATimeAndNoneAfterCompletion(t *testing.T) {
 
 func TestAllMethodsAtOnceWhileTheClockMoves(t *testing.T) {
 	for _, m := range []int{2, 50, 5000} {
-		g, clock := newClockedGuard(t, idem.WithMaxTracked(m), idem.WithWindow(1000), idem.WithLease(1000))
+		var log testkit.Log
+		g, clock := newClockedGuard(t, idem.WithMaxTracked(m), idem.WithWindow(1000), idem.WithLease(1000), idem.WithLogger(log.Logger()))
 		claims := make(chan idem.Claim, 100)
 		concurrently(8, func(rnd *rand.Rand) {
 			for range 5000 {
-				ctx, id := context.Background(), numbered(rnd.IntN(200))
+				ctx, id := context.Background(), atOwnQueue(rnd.IntN(200))
 				switch rnd.IntN(8) {
 				case 0, 1, 2:
 					if claim, state := g.TryBegin(ctx, id); state == idem.Begun {
@@ -289,8 +310,9 @@ func TestAllMethodsAtOnceWhileTheClockMoves(t *testing.T) {
 		s := g.Stats()
 		requireBalance(t, s)
 		require.Zero(t, s.Tracked+s.InFlight)
+		require.Equal(t, s.LeasesExpired > 0, len(log.Lines("duplicates can run")) > 0)
 		for i := range 200 {
-			require.Equal(t, idem.Begun, look(g, numbered(i)))
+			require.Equal(t, idem.Begun, look(g, atOwnQueue(i)))
 		}
 	}
 }

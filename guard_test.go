@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // Helpers for the tests of guards.
@@ -215,18 +216,94 @@ func TestStatsCountWhatTheGuardHasDone(t *testing.T) {
 	}, g.Stats())
 }
 
-func TestDuplicatesLateAreThoseFoundInTheOlderSet(t *testing.T) {
+func TestDuplicatesLateAreThoseInALaterHalfOfTheWindow(t *testing.T) {
 	g, mock := newMockedGuard(t, idem.WithWindow(time.Hour), idem.WithMaxTracked(1000))
 	complete(t, g, idem.ID("a"))
 	look(g, idem.ID("a"))
 	mock.Add(30 * time.Minute)
-	complete(t, g, idem.ID("b")) // begins a new set
+	complete(t, g, idem.ID("b"))
 	require.Zero(t, g.Stats().DuplicatesLate)
 	look(g, idem.ID("b"))
 	look(g, idem.ID("a"))
 	require.EqualValues(t, 1, g.Stats().DuplicatesLate)
 	require.EqualValues(t, 3, g.Stats().DuplicatesCompleted)
 }
+
+func TestTheShareOfLateDuplicatesIsTheirAgeAtAnyRate(t *testing.T) {
+	const window, ids = 5 * time.Minute, 6000
+	for _, interval := range []time.Duration{100 * time.Millisecond, time.Second, 10 * time.Second, 7 * time.Minute} {
+		g, clock := newClockedGuard(t, idem.WithWindow(window))
+		age, now, duplicates := window/2*8/10, time.Duration(0), 0
+		moveTo := func(then time.Duration) { clock.add(then - now); now = then }
+		for i := range ids {
+			for ; duplicates < i && time.Duration(duplicates)*interval+age <= time.Duration(i)*interval; duplicates++ {
+				moveTo(time.Duration(duplicates)*interval + age)
+				require.Equal(t, idem.Completed, look(g, numbered(duplicates)))
+			}
+			moveTo(time.Duration(i) * interval)
+			complete(t, g, numbered(i))
+		}
+		require.InDelta(t, 0.8, float64(g.Stats().DuplicatesLate)/float64(duplicates), 0.06, "an id each %v", interval)
+	}
+}
+
+func TestInAFloodDuplicatesAreLateSooner(t *testing.T) {
+	g := newGuard(t, idem.WithMaxTracked(4))
+	complete(t, g, numberedUpTo(3)...)
+	look(g, numbered(2))
+	require.Zero(t, g.Stats().DuplicatesLate)
+	look(g, numbered(0))
+	require.EqualValues(t, 1, g.Stats().DuplicatesLate)
+}
+
+func TestForgottenIDsTakeNoRoom(t *testing.T) {
+	g, others := newGuard(t, idem.WithMaxTracked(1000)), numberedUpTo(400)
+	complete(t, g, others...)
+	for i := range 3000 {
+		id := idem.ID(fmt.Sprint("replayed ", i%2*i)) // the same one, and new ones
+		complete(t, g, id)
+		require.True(t, g.Forget(id))
+	}
+	for _, id := range others {
+		require.Equal(t, idem.Completed, look(g, id))
+	}
+}
+
+func TestDroppedClaimsAreLoggedWithTheirCause(t *testing.T) {
+	var log testkit.Log
+	g := newGuard(t, idem.WithMaxTracked(10_000), idem.WithLogger(log.Logger()))
+	for i := range 20_000 {
+		begin(t, g, numbered(i))
+		if i == 4000 {
+			require.Empty(t, log.String(), "WithMaxTracked promises 40 %")
+		}
+	}
+	require.Len(t, log.Lines(), 1)
+	require.Contains(t, log.String(), "too many claims in flight")
+
+	g, clock := newClockedGuard(t, idem.WithLogger(log.Logger()))
+	_, err := idem.Do(t.Context(), g, idem.ID("slow"), func(context.Context) error { clock.add(2 * time.Hour); return nil })
+	require.NoError(t, err)
+	require.Len(t, log.Lines("outlasted its lease"), 1)
+}
+
+func TestAStepOfTheClockDuringAnotherCallCountsOnce(t *testing.T) {
+	now, overtake := time.Now(), func() {}
+	g := newGuard(t, idem.WithWindow(time.Hour), idem.WithClock(clockFunc(func() time.Time {
+		reading, during := now, overtake
+		overtake = func() {}
+		during()
+		return reading
+	})))
+	complete(t, g, idem.ID("a"))
+	overtake = func() { now = now.Add(40 * time.Minute); g.Stats() }
+	g.Stats()
+	require.Equal(t, idem.Completed, look(g, idem.ID("a")))
+}
+
+type clockFunc func() time.Time
+
+func (f clockFunc) Now() time.Time { return f() }
 
 func TestTheHorizonShowsHowFarBackAFloodLeavesTheMemory(t *testing.T) {
 	g, mock := newMockedGuard(t, idem.WithWindow(100*time.Second), idem.WithMaxTracked(20))
@@ -604,6 +681,7 @@ func TestAGuardThatForgetsEarlyNamesASizeThatWouldDo(t *testing.T) {
 	needed, err := strconv.Atoi(regexp.MustCompile(`WithMaxTracked\((\d+)\)`).FindStringSubmatch(warnings[0])[1])
 	require.NoError(t, err)
 	require.Less(t, needed, 60_000)
+	require.Contains(t, warnings[0], "a burst, such as a backlog, needs only its own size")
 	require.Empty(t, flood(needed))
 }
 

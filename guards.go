@@ -63,7 +63,7 @@ func NewGuards(opts ...Option) (*Guards, error) {
 
 // Get returns the guard of a queue. The first call makes it; its opts come on top of
 // the options of all queues. Later calls need no opts. If they have some, these must
-// result in the same settings.
+// result in the same settings, except for [WithClock] and [WithLogger]: a later call's are ignored.
 func (g *Guards) Get(queue string, opts ...Option) (*Generational, error) {
 	if queue == "" {
 		return nil, fmt.Errorf("%w: Guards.Get(%q): the queue must have a name", ErrInvalidOption, queue)

@@ -15,35 +15,33 @@ import (
 // steps is a script for a set of ids that live for 10 and of which 3 fit into a set.
 type steps struct {
 	t    *testing.T
-	seed maphash.Seed
-	g    generations[*idset.Set]
+	keys *idset.Keys
+	*shard
+	g *generations[*idset.Set]
 }
 
 func newSteps(t *testing.T) *steps {
-	seed := maphash.MakeSeed()
-	return &steps{t: t, seed: seed, g: newGenerations(10, idset.NewSet(seed, 3), idset.NewSet(seed, 3))}
+	keys := &idset.Keys{Seed: maphash.MakeSeed()}
+	s := newShard(&config{window: 10, lease: 10}, keys.Seed, 3)
+	return &steps{t: t, keys: keys, shard: s, g: &s.completed}
 }
 
 // at adds ids at a time, after which these and no others must be remembered.
 func (s *steps) at(now time.Duration, add, remembered string) {
 	s.t.Helper()
-	s.g.expire(now)
+	s.advance(now)
 	for _, id := range add {
-		s.g.forNew(now).Add(s.key(id))
+		s.remember(now, s.keys.Make(string(id), "", nil))
 	}
 	var got string
 	for id := 'a'; id <= 'z'; id++ {
-		if s.g.young.Has(s.key(id)) || s.g.old.Has(s.key(id)) {
+		young, _ := s.g.young.Has(s.keys.Make(string(id), "", nil))
+		old, _ := s.g.old.Has(s.keys.Make(string(id), "", nil))
+		if young || old {
 			got += string(id)
 		}
 	}
 	require.Equal(s.t, remembered, got, "at %d", now)
-}
-
-func (s *steps) key(id rune) *idset.Key {
-	k := new(idset.Key)
-	k.Set(s.seed, string(id), "")
-	return k
 }
 
 func TestASetIsForgottenAtTheEndOfItsLife(t *testing.T) {
@@ -94,7 +92,7 @@ func TestAShardRotatesWhileAllOthersAreLocked(t *testing.T) {
 	now := time.Now()
 	g, err := NewGenerational(WithWindow(time.Hour), WithClock(clockFunc(func() time.Time { return now })))
 	require.NoError(t, err)
-	own := g.find(ID("a"), new(idset.Key))
+	own, _ := g.find(ID("a"), nil)
 	for i := range g.shards {
 		if s := g.shard(uint64(i)); s != own {
 			s.mu.Lock()
@@ -121,7 +119,7 @@ func TestTheClockIsReadUnderNoShardsLock(t *testing.T) {
 		return time.Time{}
 	})))
 	require.NoError(t, err)
-	own = g.find(ID("a"), new(idset.Key))
+	own, _ = g.find(ID("a"), nil)
 
 	claim, _ := g.TryBegin(t.Context(), ID("a"))
 	g.Complete(t.Context(), claim)

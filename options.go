@@ -62,9 +62,9 @@ func WithWindow(d time.Duration) Option {
 	})
 }
 
-// WithMaxTracked sets how many completed messages are remembered at most, and how many
-// can be in flight: n of each. When there are more, the oldest are forgotten first. The
-// default is 100,000. It must be at least 2.
+// WithMaxTracked sets how many completed messages are remembered at most, and how many claims
+// can be in flight: n of each. The guard makes room by dropping the older half of them, with a warning.
+// So count on the newest 40 % of n. The default is 100,000. It must be at least 2.
 func WithMaxTracked(n int) Option {
 	return optionFunc(func(c *config) error {
 		if n < 2 {
@@ -143,14 +143,21 @@ type steadyClock struct {
 	elapsed time.Duration
 }
 
-// now returns how far the clock has come forward. A reading that is up to a second
-// older than the last one is from a call that was overtaken. An older one means that
-// the clock was set back.
+// now returns how far the clock has come forward. A reading that is up to a second older than the
+// last one may be from a call that was overtaken. An older one means that the clock was set back.
 func (s *steadyClock) now() time.Duration {
-	reading := s.clock.Now()
 	s.mu.Lock()
-	defer s.mu.Unlock()
+	before := s.last
+	s.mu.Unlock()
+	reading := s.clock.Now()
+
+	s.mu.Lock()
 	step := reading.Sub(s.last)
+	if step.Abs() >= time.Second && !s.last.Equal(before) { // the other call's reading may be the newer one
+		s.mu.Unlock()
+		return s.now()
+	}
+	defer s.mu.Unlock()
 	if step > 0 {
 		s.elapsed += min(step, 1<<60) // 36 years: the sum must not overflow
 	}

@@ -60,8 +60,8 @@ groups:
       - alert: IdemLeaseExpired
         expr: increase(idem_guard_expired_leases_total[10m]) > 0
         annotations:
-          summary: A handler of {{ $labels.idem_guard_name }} ran for longer than its lease, so a duplicate of its message can run too.
-          action: Set Receiver.Timeout, or set WithLease to more than the slowest run takes.
+          summary: The guard {{ $labels.idem_guard_name }} has dropped a claim, because it outlasted its lease or too many were in flight. A duplicate of its message can run too.
+          action: The log names the cause. For the lease, set Receiver.Timeout, or raise WithLease. For too many claims, raise WithMaxTracked.
 
       - alert: IdemWindowNearlyTooShort
         expr: >

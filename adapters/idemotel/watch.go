@@ -21,9 +21,9 @@ func Watch(name string, guard interface{ Stats() idem.Stats }) error {
 	w.gauge("idem.guard.horizon", "s", "How far back every handled message is remembered.", func(s idem.Stats) float64 { return s.Horizon.Seconds() })
 	w.counter("idem.guard.early_rotations", "Times that messages were forgotten early, because there were too many.", func(s idem.Stats) uint64 { return s.EarlyRotations })
 	w.counter("idem.guard.duplicates", "Duplicates of handled messages.", func(s idem.Stats) uint64 { return s.DuplicatesCompleted })
-	w.counter("idem.guard.late_duplicates", "Those of the duplicates that were found in the older half of the memory.", func(s idem.Stats) uint64 { return s.DuplicatesLate })
+	w.counter("idem.guard.late_duplicates", "Those of the duplicates that came in a later half of the window than their original.", func(s idem.Stats) uint64 { return s.DuplicatesLate })
 	w.counter("idem.guard.unidentified", "Messages without an id.", func(s idem.Stats) uint64 { return s.Unidentified })
-	w.counter("idem.guard.expired_leases", "Messages whose handler didn't end in time.", func(s idem.Stats) uint64 { return s.LeasesExpired })
+	w.counter("idem.guard.expired_leases", "Claims that were dropped: their lease was over, or too many were in flight.", func(s idem.Stats) uint64 { return s.LeasesExpired })
 	if shared, ok := guard.(*idemstore.Guard); ok {
 		w.gauge("idem.store.down", "", "1 while the shared store fails, else 0.", func(idem.Stats) float64 { return oneIf(shared.StoreDown()) })
 	}

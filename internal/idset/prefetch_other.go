@@ -4,4 +4,6 @@ package idset
 
 import "unsafe"
 
-func prefetch(_, _, _ unsafe.Pointer) {}
+func prefetch(_, _, _, _ unsafe.Pointer) {}
+
+func prefetchForWrite(_, _, _ unsafe.Pointer) {}

@@ -3,6 +3,7 @@ package idset
 import (
 	"fmt"
 	"hash/maphash"
+	"math/bits"
 	"math/rand/v2"
 	"strings"
 	"testing"
@@ -10,16 +11,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var seed = maphash.MakeSeed()
+var (
+	seed = maphash.MakeSeed()
+	keys = &Keys{Seed: seed}
+)
 
-func key(id, destination string) *Key {
-	k := new(Key)
-	k.Set(seed, id, destination)
-	return k
+func key(id, destination string) Key { return keys.Make(id, destination, new(Scratch)) }
+
+func has(set *Set, k Key) bool {
+	found, _ := set.Has(k)
+	return found
 }
 
 // keyWithHash returns a key that collides with all others of the same hash.
-func keyWithHash(i int, hash uint64) *Key {
+func keyWithHash(i int, hash uint64) Key {
 	k := key(fmt.Sprint(i), "")
 	k.Hash = hash
 	return k
@@ -27,44 +32,71 @@ func keyWithHash(i int, hash uint64) *Key {
 
 func TestASetAgreesWithAMap(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 1))
-	for _, limit := range []int{1, 2, 7, 100, 5000} {
-		set, want, removed := NewSet(seed, limit), map[int]bool{}, 0
-		for range 20 * limit {
+	for _, limit := range []int{1, 2, 7, 100, 2000} {
+		set, marked := NewSet(seed, limit), map[int]bool{}
+		for range 20*limit + 100 {
 			i := rnd.IntN(2 * limit)
-			k := key(fmt.Sprint(i), strings.Repeat("d", i%80))
-			set.Prefetch(k)
-			require.Equal(t, want[i], set.Has(k))
+			k := key(fmt.Sprint(i), strings.Repeat("d", i%100))
+			Prefetch(k, set, set)
+			set.PrefetchForAdd(k)
+			wantMarked, want := marked[i]
+			found, isMarked := set.Has(k)
+			require.Equal(t, [2]bool{want, wantMarked}, [2]bool{found, found && isMarked})
 			switch {
-			case want[i] && rnd.IntN(4) == 0:
+			case rnd.IntN(limit+10) == 0:
+				set.Mark()
+				for i := range marked {
+					marked[i] = true
+				}
+			case want:
 				require.True(t, set.Remove(k))
-				delete(want, i)
-				removed++
-			case want[i]:
+				delete(marked, i)
 			case set.Full():
-				require.Equal(t, limit, len(want)+removed)
+				require.Len(t, marked, limit)
 				set.Reset(limit * rnd.IntN(2))
-				clear(want)
-				removed = 0
+				clear(marked)
 			default:
 				require.False(t, set.Remove(k))
 				set.Add(k)
-				want[i] = true
+				marked[i] = false
 			}
-			require.Equal(t, len(want), set.Len())
+			require.Equal(t, len(marked), set.Len())
 		}
 	}
+}
+
+func TestRemovedKeysCostLittleInASetThatIsNearlyFull(t *testing.T) {
+	const limit, rounds = 1000, 10_000
+	set, rebuilds := NewSet(seed, limit), 0
+	for i := range limit - 1 {
+		set.Add(key(fmt.Sprint(i), ""))
+	}
+	for range rounds {
+		if set.added == set.room {
+			rebuilds++
+		}
+		set.Add(key("again", ""))
+		require.True(t, set.Remove(key("again", "")))
+	}
+	require.LessOrEqual(t, rebuilds, rounds/(limit/4))
+	require.LessOrEqual(t, set.room, limit+limit/4+1)
+	vacated := 0
+	for _, tags := range set.tags {
+		vacated += bits.OnesCount64(zeros(tags ^ tagVacated*ones))
+	}
+	require.Equal(t, 1, vacated, "each round takes the same slot, so no search gets longer")
 }
 
 func TestASetComparesKeysWithEqualHashes(t *testing.T) {
 	for _, hash := range []uint64{0, 1 << 8, 1<<64 - 1} {
 		set := NewSet(seed, 1000)
 		for i := range minRoom { // a table that grows hashes them anew
-			require.False(t, set.Has(keyWithHash(i, hash)))
+			require.False(t, has(set, keyWithHash(i, hash)))
 			set.Add(keyWithHash(i, hash))
 		}
 		require.True(t, set.Remove(keyWithHash(0, hash)))
 		for i := range 2 * minRoom {
-			require.Equal(t, 0 < i && i < minRoom, set.Has(keyWithHash(i, hash)))
+			require.Equal(t, 0 < i && i < minRoom, has(set, keyWithHash(i, hash)))
 		}
 	}
 }
@@ -79,34 +111,37 @@ func TestAGroupOfSlotsThatIsFullGoesOnInTheNext(t *testing.T) {
 		set.Add(keyWithHash(i+1000, last))
 	}
 	for i := range set.room - 600 {
-		require.True(t, set.Has(keyWithHash(i+1000, last)))
+		require.True(t, has(set, keyWithHash(i+1000, last)))
 	}
-	require.False(t, set.Has(keyWithHash(0, last)))
+	require.False(t, has(set, keyWithHash(0, last)))
 }
 
 func TestAnIDIsNotTheDigestOfALongOne(t *testing.T) {
-	set, long := NewSet(seed, 10), strings.Repeat("x", maxInline+1)
+	set, long := NewSet(seed, 10), strings.Repeat("x", maxText+1)
 	set.Add(key(long, ""))
-	digest := sum(long, "")
-	require.False(t, set.Has(key(string(digest[:]), "")))
-	require.True(t, set.Has(key(long, "")))
+	require.False(t, has(set, key(key(long, "").text, "")))
+	require.True(t, has(set, key(long, "")))
 }
 
-func TestAStoredKeyKeepsItsHash(t *testing.T) {
-	for idLen := range maxInline + 2 {
-		for destinationLen := range maxInline + 2 {
-			k := key(strings.Repeat("i", idLen), strings.Repeat("d", destinationLen))
-			require.Equal(t, k.Hash, hashOfStored(seed, k.bytes()), "%d and %d bytes", idLen, destinationLen)
+func TestKeysOfAllFormsDifferAndKeepTheirHashWhenStored(t *testing.T) {
+	seen := map[string]bool{}
+	for idLen := range maxText + 2 {
+		for destinationLen := range 2 * maxText { // more than get a number
+			k := key(strings.Repeat("x", idLen), strings.Repeat("x", destinationLen))
+			stored := k.appendTo(nil)
+			require.Equal(t, k, storedKey(stored).hashed(seed), "%d and %d bytes", idLen, destinationLen)
+			require.False(t, seen[string(stored)], "%d and %d bytes", idLen, destinationLen)
+			seen[string(stored)] = true
 		}
 	}
 }
 
 func TestBothPartsOfAKeySpreadItOverTheShards(t *testing.T) {
 	const shards = 64
-	for name, keyOf := range map[string]func(string) *Key{
-		"id":          func(s string) *Key { return key(s, "orders") },
-		"destination": func(s string) *Key { return key("order", s) },
-		"equal parts": func(s string) *Key { return key(s, s) },
+	for name, keyOf := range map[string]func(string) Key{
+		"id":          func(s string) Key { return key(s, "orders") },
+		"destination": func(s string) Key { return key("order", s) },
+		"equal parts": func(s string) Key { return key(s, s) },
 	} {
 		used := map[uint64]bool{}
 		for i := range 100 * shards {

@@ -50,6 +50,24 @@ func BenchmarkMemory(b *testing.B) {
 	}
 }
 
+// BenchmarkPause reports the longest pause of a guard that grows to 10 million ids. Each shard grows in
+// one call, so the figure is the median of the 32 slowest calls, which leaves out interruptions.
+func BenchmarkPause(b *testing.B) {
+	capacity := scaled(10_000_000)
+	for b.Loop() {
+		known, slowest := newIdem(b, capacity), make([]time.Duration, 32)
+		for n := range capacity / 2 {
+			id, start := uuid(n), time.Now()
+			known(id)
+			if took := time.Since(start); took > slowest[0] {
+				slowest[0] = took
+				slices.Sort(slowest)
+			}
+		}
+		b.ReportMetric(float64(slowest[len(slowest)/2].Microseconds()), "µs/pause")
+	}
+}
+
 func heap() float64 {
 	runtime.GC()
 	runtime.GC()

@@ -4,6 +4,7 @@ package benchmarks
 
 import (
 	"context"
+	"hash/maphash"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -19,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/backoff"
 )
 
 const window = time.Hour // nothing expires during a run
@@ -33,20 +35,27 @@ var peers = []struct {
 }{
 	{"idem", newIdem},
 	{"bigcache", newBigcache},
-	{"freecache", newFreecache},
+	{"freecache", func(tb testing.TB, capacity int) deduplicator { return newFreecache(tb, capacity, nil) }},
+	{"freecache-coarse", newCoarseFreecache},
 	{"golang-lru", newLRU},
-	{"otter", newOtter},
+	{"otter", func(tb testing.TB, capacity int) deduplicator { return newOtter(tb, capacity, nil) }},
+	{"otter-coarse", newCoarseOtter},
 	{"ttlcache", newTTLCache},
 	{"watermill", newWatermill},
 	{"map", newMap},
+	{"sharded-map", newShardedMap},
 }
+
+// queue has 30 bytes. The guard gets it with each id, as from an adapter. Each peer is one queue's
+// cache, and gets the id alone.
+const queue = "SHIPMENTS/label-printer-europe"
 
 func newIdem(tb testing.TB, capacity int) deduplicator {
 	guard, err := idem.NewGenerational(idem.WithWindow(window), idem.WithMaxTracked(capacity), idem.WithLogger(slog.New(slog.DiscardHandler)))
 	require.NoError(tb, err)
 	ctx := context.Background()
 	return func(id string) bool {
-		claim, state := guard.TryBegin(ctx, idem.ID(id))
+		claim, state := guard.TryBegin(ctx, idem.IDAt(id, queue))
 		if state == idem.Begun {
 			guard.Complete(ctx, claim)
 		}
@@ -85,9 +94,16 @@ func newBigcache(tb testing.TB, capacity int) deduplicator {
 	}
 }
 
-func newFreecache(tb testing.TB, capacity int) deduplicator {
+// newCoarseFreecache reads a time that a goroutine updates each second.
+func newCoarseFreecache(tb testing.TB, capacity int) deduplicator {
+	timer := freecache.NewCachedTimer()
+	tb.Cleanup(timer.Stop)
+	return newFreecache(tb, capacity, timer)
+}
+
+func newFreecache(tb testing.TB, capacity int, timer freecache.Timer) deduplicator {
 	const entrySize = freecache.ENTRY_HDR_SIZE + idLength + 1
-	cache := freecache.NewCache((capacity + 10_000) * entrySize) // its segments fill unevenly
+	cache := freecache.NewCacheCustomTimer((capacity+10_000)*entrySize, timer) // its segments fill unevenly
 	return func(id string) bool {
 		var key [idLength]byte // []byte(id) would allocate
 		copy(key[:], id)
@@ -115,8 +131,26 @@ func newLRU(tb testing.TB, capacity int) deduplicator {
 	}
 }
 
-func newOtter(tb testing.TB, capacity int) deduplicator {
+// coarseClock is a clock for otter that a goroutine updates each second.
+type coarseClock struct{ now atomic.Int64 }
+
+func (c *coarseClock) NowNano() int64                      { return c.now.Load() }
+func (*coarseClock) Tick(d time.Duration) <-chan time.Time { return time.Tick(d) }
+
+func newCoarseOtter(tb testing.TB, capacity int) deduplicator {
+	clock, ctx := new(coarseClock), tb.Context()
+	clock.now.Store(time.Now().UnixNano())
+	go func() {
+		for backoff.Sleep(ctx, time.Second) {
+			clock.now.Store(time.Now().UnixNano())
+		}
+	}()
+	return newOtter(tb, capacity, clock)
+}
+
+func newOtter(tb testing.TB, capacity int, clock otter.Clock) deduplicator {
 	cache := otter.Must(&otter.Options[string, struct{}]{
+		Clock:            clock,
 		MaximumSize:      capacity,
 		InitialCapacity:  capacity,
 		ExpiryCalculator: otter.ExpiryCreating[string, struct{}](window),
@@ -174,6 +208,17 @@ func newMap(_ testing.TB, capacity int) deduplicator {
 		seen[id] = time.Now()
 		return false
 	}
+}
+
+// newShardedMap is the next thing that a service writes. Its shards have room to spare, since they
+// fill unevenly.
+func newShardedMap(tb testing.TB, capacity int) deduplicator {
+	var shards [64]deduplicator
+	for i := range shards {
+		shards[i] = newMap(tb, capacity/len(shards)+30)
+	}
+	seed := maphash.MakeSeed()
+	return func(id string) bool { return shards[maphash.String(seed, id)%uint64(len(shards))](id) }
 }
 
 func TestEveryPeerLetsEachIDThroughOnce(t *testing.T) {

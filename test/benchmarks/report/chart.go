@@ -17,8 +17,8 @@ var panels = []struct{ title, benchmark string }{
 const (
 	margin     = 16
 	panelTop   = 64
-	panelWidth = 290
-	nameWidth  = 84
+	panelWidth = 320
+	nameWidth  = 114
 	longestBar = 145
 	rowHeight  = 24
 )
