@@ -139,7 +139,11 @@ func TestCapacityFrom(t *testing.T) {
 			seen = append(seen, CapacityFrom(ctx))
 			return b.next(ctx)
 		}))
-		require.Equal(t, []Capacity{{4, 10, 10}, {3, 9, 10}, {3, 8, 10}}, seen)
+		require.Equal(t, []Capacity{
+			{Workers: 4, Unsettled: 10, MaxUnsettled: 10},
+			{Workers: 3, Unsettled: 9, MaxUnsettled: 10},
+			{Workers: 3, Unsettled: 8, MaxUnsettled: 10},
+		}, seen)
 	})
 }
 
