@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"runtime/debug"
 	"strconv"
 	"time"
 
@@ -81,8 +82,14 @@ func Serve(ctx context.Context, databaseURL string, publisher idemoutbox.Publish
 	return group.Wait()
 }
 
-// bill is one attempt at a record.
-func (s *service) bill(ctx context.Context, r Record) error {
+// bill is one attempt at a record. A panic fails the attempt, or the record would end the process
+// after each restart.
+func (s *service) bill(ctx context.Context, r Record) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
+		}
+	}()
 	var order Order
 	if err := json.Unmarshal(r.Value, &order); err != nil {
 		return fmt.Errorf("%w: %w", errInvalid, err)
@@ -93,7 +100,7 @@ func (s *service) bill(ctx context.Context, r Record) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	_, err := idemstore.Do(ctx, s.runner, "billing", id, func(ctx context.Context) error {
+	_, err = idemstore.Do(ctx, s.runner, "billing", id, func(ctx context.Context) error {
 		return s.debit(ctx, order)
 	}, idemstore.WithDoFingerprint(order.Fingerprint()))
 	return err
