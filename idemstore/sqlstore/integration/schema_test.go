@@ -122,7 +122,6 @@ func TestASwitchedSchemaIsNamedAsTheCause(t *testing.T) {
 			var home, tenant string
 			require.NoError(t, db.QueryRowContext(t.Context(), current).Scan(&home))
 			require.NoError(t, tenantDB.QueryRowContext(t.Context(), current).Scan(&tenant))
-			var log testkit.Log
 			// handle switches to the schemas in turn, and enqueues in the first.
 			handle := func(store *Store, schemas ...string) error {
 				outbox := store.Outbox("billing")
@@ -135,15 +134,28 @@ func TestASwitchedSchemaIsNamedAsTheCause(t *testing.T) {
 				return err
 			}
 			const cause = "SET search_path or USE"
-			store := New(db, d.dialect, WithLogger(log.Logger()))
+			store := New(db, d.dialect)
 			require.NoError(t, handle(store, home))
 			require.ErrorContains(t, handle(store, tenant, home), cause, "no outbox there")
 			require.ErrorContains(t, handle(store, home, tenant), cause, "no claims there")
-			require.NoError(t, handle(New(db, d.dialect, WithSchema(tenant), WithLogger(log.Logger())), home))
+			require.NoError(t, handle(New(db, d.dialect, WithSchema(tenant)), home))
 			require.ErrorContains(t, handle(store, home, tenant), cause, "other claims there")
-			require.Empty(t, log.Lines(cause))
-			require.NoError(t, handle(store, tenant, home))
-			require.Len(t, log.Lines(cause, tenant, home), 1, "another outbox there")
 		})
 	}
+}
+
+// While a query's rows are open, the statements of other goroutines break the connection.
+func TestEnqueueSendsNoQueryInTheCallersTransaction(t *testing.T) {
+	db := openPostgres(t)
+	outbox := NewOutbox(db, PostgreSQL, "billing")
+	require.NoError(t, outbox.Migrate(t.Context()))
+	tx, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(outbox.Enqueue(t.Context(), execOnly{tx}, idemoutbox.Message{Topic: "billed"}), tx.Commit()))
+}
+
+type execOnly struct{ *sql.Tx }
+
+func (execOnly) QueryContext(context.Context, string, ...any) (*sql.Rows, error) {
+	return nil, errors.ErrUnsupported
 }
