@@ -82,6 +82,14 @@ func TestAnUploadAllocatesAboutItsSize(t *testing.T) {
 	assert.Less(t, allocated(refused(500, "body-consumed"), func(r *http.Request) { r.ContentLength = size }), 0.05, "Content-Length alone")
 }
 
+func TestCopyingAnEmptyBodyLeavesTheStatusOpen(t *testing.T) {
+	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(w, r.Body)
+		w.WriteHeader(http.StatusNoContent)
+	})
+	assert.Equal(t, ran(204, ""), s.post(body("")))
+}
+
 // The fingerprint is a stored format. The boundary comes to lie across the ends of the first chunks.
 func TestFingerprintOfALongMultipartBody(t *testing.T) {
 	for padding := 500; padding <= 512; padding++ {

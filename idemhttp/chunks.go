@@ -23,7 +23,9 @@ func readChunks(r io.Reader) (body chunks, err error) {
 			more, err = r.Read(chunk[n:])
 			n += more
 		}
-		body = append(body, chunk[:n])
+		if n > 0 { // a copy would write an empty chunk, and so send a response's status
+			body = append(body, chunk[:n])
+		}
 	}
 	if err != io.EOF { // a wrapped EOF means that the body is cut off
 		return nil, err
