@@ -1,12 +1,16 @@
 package main
 
 import (
+	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kfake"
 
+	"github.com/idem-go/idem/examples/internal/billing"
 	"github.com/idem-go/idem/examples/internal/kafkatest"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestService(t *testing.T) { kafkatest.TestService(t, serve) }
@@ -19,4 +23,19 @@ func TestPublisher(t *testing.T) {
 		t.Cleanup(func() { require.NoError(t, closePublisher()) })
 		return publisher
 	})
+}
+
+func TestARecordThatRetentionHasDeletedDoesNotStopTheLoop(t *testing.T) {
+	cluster := kfake.MustCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "orders"))
+	defer cluster.Close()
+	broker := cluster.ListenAddrs()[0]
+	publisher, closePublisher := newPublisher(broker)
+	require.NoError(t, publisher.Publish(t.Context(), []idemoutbox.Message{{Topic: "orders"}})[0])
+	require.NoError(t, closePublisher())
+	require.NoError(t, cluster.DeleteRecords("orders", 0, 1))
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
+	defer cancel()
+	txns := &transactions{broker: broker}
+	require.True(t, txns.skipAborted(func(context.Context, billing.Record) bool { return false })(ctx, billing.Record{Topic: "orders"}))
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"slices"
 
 	"github.com/segmentio/kafka-go"
@@ -30,6 +31,10 @@ func (t *transactions) skipAborted(handle billing.Handler) billing.Handler {
 		var committed bool
 		known := billing.Retry(ctx, r, func() (err error) {
 			committed, err = t.isCommitted(ctx, r)
+			if errors.Is(err, kafka.OffsetOutOfRange) { // no retry brings it back
+				slog.Error("skipping a record that the broker has deleted before it was handled", "record", r.String())
+				return nil
+			}
 			return err
 		})
 		return known && (!committed || handle(ctx, r))
