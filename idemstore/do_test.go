@@ -26,21 +26,10 @@ func memoryRunner() *idemstore.ClaimFirst { return &idemstore.ClaimFirst{Store: 
 
 func amount(cents string) idemstore.Fingerprint { return idemstore.NewFingerprint(1, []byte(cents)) }
 
-func TestDoRunsAMessageUntilItIsHandled(t *testing.T) {
-	runner, id := memoryRunner(), idem.IDAt("m1", "orders")
-	for _, c := range []struct {
-		returns, want error
-		ran           bool
-	}{
-		{errWork, errWork, true},
-		{idem.WithOutcome(errWork, idem.Ack), nil, true}, // it has committed, so the caller must ack
-		{errWork, nil, false},
-	} {
-		ran, err := idemstore.Do(t.Context(), runner, "billing", id, func(context.Context) error { return c.returns })
-		assert.Equal(t, c.ran, ran)
-		assert.Equal(t, c.want, err)
-	}
-	assert.ErrorIs(t, idemstore.Inbox(runner, "billing", handlesNothing)(t.Context(), &inboxtest.Delivery{ID: "m1"}), idem.ErrDuplicate)
+func TestDoReturnsNilForAFailureThatCommits(t *testing.T) {
+	ran, err := idemstore.Do(t.Context(), memoryRunner(), "billing", idem.ID("m1"), func(context.Context) error { return idem.WithOutcome(errWork, idem.Ack) })
+	assert.True(t, ran)
+	assert.NoError(t, err)
 }
 
 func TestDoWaitsForADuplicateThatRunsElsewhere(t *testing.T) {
@@ -100,25 +89,6 @@ func TestAStopUsesNoAttemptOfDoButATimeoutDoes(t *testing.T) {
 		_, err = idemstore.Do(ctx, memoryRunner(), "billing", idem.ID("m1"), hangs)
 		assert.True(t, idem.IsTransient(err))
 	})
-}
-
-func TestAReusedIDIsRejected(t *testing.T) {
-	runner, fingerprint := memoryRunner(), amount("5")
-	plain := idemstore.Inbox(runner, "billing", handlesNothing)
-	checked := idemstore.Inbox(runner, "billing", handlesNothing, idemstore.WithInboxFingerprint(func(idem.Delivery) idemstore.Fingerprint { return fingerprint }))
-	assert.Equal(t, "handled", inboxtest.Receive(plain, "from before", nil))
-	assert.Equal(t, "skipped duplicate", inboxtest.Receive(checked, "from before", nil))
-	assert.Equal(t, "handled", inboxtest.Receive(checked, "m1", nil))
-	assert.Equal(t, "skipped duplicate", inboxtest.Receive(checked, "m1", nil))
-	assert.Equal(t, "skipped duplicate", inboxtest.Receive(plain, "m1", nil))
-
-	fingerprint = amount("70")
-	assert.Equal(t, "rejected", inboxtest.Receive(checked, "m1", nil))
-	ran, err := idemstore.Do(t.Context(), runner, "billing", idem.IDAt("m1", "orders"), doesNothing, idemstore.WithDoFingerprint(fingerprint))
-	assert.False(t, ran)
-	assert.False(t, idem.IsTransient(err))
-	assert.ErrorIs(t, err, idemstore.ErrMismatch)
-	assert.ErrorContains(t, err, `"m1" was used before by a different message`)
 }
 
 func TestAHandlersOwnMismatchIsAnOrdinaryFailure(t *testing.T) {

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -133,32 +131,6 @@ func TestEachTenantGetsItsOwnRowsAndEvents(t *testing.T) {
 				assert.Zero(t, s.number("SELECT count(*) FROM "+table+" WHERE "+column+" <> $1", s.schema), table)
 			}
 		}
-	}
-}
-
-func TestABatchWarnsOfATenantInItsContext(t *testing.T) {
-	type tenantKey struct{}
-	type traceKey struct{}
-	var log testkit.Log
-	var mixed atomic.Bool
-	handle := idem.Batch(func(ctx context.Context, batch []*Delivery) error {
-		_, _ = ctx.Value(traceKey{}), ctx.Value(tenantKey{})
-		if len(batch) > 5 { // it has both tenants, one of them twice
-			mixed.Store(true)
-		}
-		return nil
-	}, idem.BatchOptions{Size: 10, Concurrency: 1})
-	r := &idem.Receiver[*Delivery]{Logger: log.LoggerAt(slog.LevelWarn), Handle: func(ctx context.Context, d *Delivery) error {
-		return handle(context.WithValue(context.WithValue(ctx, traceKey{}, d.ID), tenantKey{}, d.Order.Tenant), d)
-	}}
-	for warnings, tenants := range []int{1, 2} {
-		mixed.Store(false)
-		testkit.Eventually(t, "a large batch", func() bool {
-			consume(t, r, 10, 10, func(n int) Order { return Order{Number: fmt.Sprint(n), Tenant: fmt.Sprint(n % tenants)} })
-			return mixed.Load()
-		})
-		assert.Len(t, log.Lines(), warnings)
-		assert.Len(t, log.Lines("tenantKey"), warnings)
 	}
 }
 

@@ -53,39 +53,29 @@ func TestRoundTrips(t *testing.T) {
 		require.ErrorIs(t, err, errWork)
 	}), "work that fails")
 	assert.EqualValues(t, 2, trips(func() { a.again("a", "paid") }), "work that was done before")
+	for _, handle := range inboxAndDo(a) {
+		id := ""
+		assert.Equal(t, plain, trips(func() { id += "m"; require.NoError(t, handle(t.Context(), id)) }), "a new message")
+		assert.EqualValues(t, 2, trips(func() { _ = handle(t.Context(), id) }), "its duplicate")
+	}
 }
 
 // inboxAndDo returns the two ways to handle the message with an id. Both have a fingerprint.
-func inboxAndDo(a *app) (ways [2]func(ctx context.Context, id string) error) {
+func inboxAndDo(a *app) [2]func(ctx context.Context, id string) error {
 	pay := func(ctx context.Context) error {
 		_, err := a.pay(ctx)
 		return err
 	}
-	fingerprint := func(d *inboxtest.Delivery) idemstore.Fingerprint { return idemstore.NewFingerprint(1, []byte(d.ID)) }
-	inbox := idemstore.Inbox(a.Runner, "inbox", func(ctx context.Context, _ *inboxtest.Delivery) error { return pay(ctx) },
-		idemstore.WithInboxFingerprint(fingerprint))
-	ways[0] = func(ctx context.Context, id string) error { return inbox(ctx, &inboxtest.Delivery{ID: id}) }
-	ways[1] = func(ctx context.Context, id string) error {
-		_, err := idemstore.Do(ctx, a.Runner, "do", idem.IDAt(id, "orders"), pay, idemstore.WithDoFingerprint(idemstore.NewFingerprint(1, []byte(id))))
-		return err
+	fingerprint := idemstore.NewFingerprint(1)
+	inbox := idemstore.Inbox(a.Runner, "inbox", func(ctx context.Context, _ idem.Delivery) error { return pay(ctx) },
+		idemstore.WithInboxFingerprint(func(idem.Delivery) idemstore.Fingerprint { return fingerprint }))
+	return [2]func(context.Context, string) error{
+		func(ctx context.Context, id string) error { return inbox(ctx, &inboxtest.Delivery{ID: id}) },
+		func(ctx context.Context, id string) error {
+			_, err := idemstore.Do(ctx, a.Runner, "do", idem.IDAt(id, "orders"), pay, idemstore.WithDoFingerprint(fingerprint))
+			return err
+		},
 	}
-	return ways
-}
-
-func TestDoHasTheRoundTripsOfInbox(t *testing.T) {
-	a, proxy := counted(t)
-	for i, handle := range inboxAndDo(a) {
-		var trips []int
-		for _, id := range []string{"prepares the statements", "prepares the statements", "m", "m"} {
-			before := proxy.RoundTrips()
-			if err := handle(t.Context(), id); err != nil {
-				require.ErrorIs(t, err, idem.ErrDuplicate)
-			}
-			trips = append(trips, proxy.RoundTrips()-before)
-		}
-		assert.Equal(t, []int{3, 2}, trips[2:], "a new message and its duplicate, in way %d", i)
-	}
-	assert.Equal(t, 4, a.payments())
 }
 
 func TestAheadCostsNoRoundTrip(t *testing.T) {

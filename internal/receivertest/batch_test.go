@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -332,6 +333,26 @@ func gather(s *batchScene, contexts ...context.Context) (results []error, after 
 	}
 	runs.Wait()
 	return results, after
+}
+
+func TestABatchWarnsOfATenantInItsContext(t *testing.T) {
+	type tenantKey struct{}
+	type traceKey struct{}
+	for warnings, tenants := range []int{1, 2} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newBatchScene(9, BatchOptions{Size: 4}, func(ctx context.Context, _ []string) error {
+				_, _ = ctx.Value(traceKey{}), ctx.Value(tenantKey{})
+				return nil
+			})
+			batch := s.Handle
+			s.Handle = func(ctx context.Context, d *delivery) error {
+				return batch(context.WithValue(context.WithValue(ctx, traceKey{}, d), tenantKey{}, slices.Index(s.deliveries, d)%tenants), d)
+			}
+			s.consume(t.Context(), t, 16)
+			require.Equal(t, warnings, strings.Count(s.log.String(), "level=WARN"))
+			require.Equal(t, warnings, strings.Count(s.log.String(), "tenantKey"))
+		})
+	}
 }
 
 func TestABatchEndsWithAnyMemberAndKeepsAllUntilItReturns(t *testing.T) {

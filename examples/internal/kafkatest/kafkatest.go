@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"encoding/json"
 	"fmt"
-	"sync"
 	"testing"
 
 	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
@@ -43,9 +42,8 @@ func (w *world) testPoison(serve Serve) {
 	garbled.Value = []byte("{")
 	w.produce(order("a", "ann", 5), order("a", "ann", 5), order("a", "ann", 70), garbled, order("", "ann", 100),
 		order("unstorable", "\x00", 1), order("b", "ann", 2))
-	stop := w.start(serve)
+	w.start(serve)
 	w.awaitOwed(7)
-	stop()
 	require.Equal(w.t, []billing.Order{{Account: "ann", Cents: 5}, {Account: "ann", Cents: 2}}, w.events())
 
 	letters := w.read("orders.dead")
@@ -74,9 +72,8 @@ func (w *world) testStop(serve Serve) {
 	require.EqualValues(w.t, 1, w.committed())
 
 	require.NoError(w.t, tx.Rollback())
-	stop = w.start(serve)
+	w.start(serve)
 	w.awaitOwed(111)
-	stop()
 	require.Len(w.t, w.events(), 3)
 	require.Empty(w.t, w.read("orders.dead"))
 }
@@ -138,15 +135,8 @@ func (w *world) connect(opts ...kgo.Opt) *kgo.Client {
 }
 
 func (w *world) start(serve Serve) (stop func()) {
-	ctx, cancel := context.WithCancel(w.t.Context())
-	done := make(chan error, 1)
-	go func() { done <- serve(ctx, w.broker, w.databaseURL) }()
-	stop = sync.OnceFunc(func() {
-		cancel()
-		require.NoError(w.t, testkit.Receive(w.t, "the service is to stop", done))
-	})
-	w.t.Cleanup(stop)
-	return stop
+	result := testkit.Start(w.t, func(ctx context.Context) error { return serve(ctx, w.broker, w.databaseURL) })
+	return func() { require.NoError(w.t, result()) }
 }
 
 func order(id, account string, cents int) *kgo.Record {
@@ -199,8 +189,9 @@ func (w *world) read(topic string) (records []*kgo.Record) {
 	return records
 }
 
-// events returns the published events, without the duplicates that their ids show.
+// events waits until all events are published, and returns them without the duplicates that their ids show.
 func (w *world) events() (orders []billing.Order) {
+	testkit.Eventually(w.t, "the outbox is to be empty", func() bool { return w.number("SELECT count(*) FROM idem_outbox") == 0 })
 	seen := make(map[string]bool)
 	for _, r := range w.read("billed") {
 		if id := headers(r)[idemoutbox.IDHeader]; !seen[id] {

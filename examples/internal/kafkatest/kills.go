@@ -1,10 +1,10 @@
 package kafkatest
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
-	"sync"
 	"testing"
 	"time"
 
@@ -49,14 +49,12 @@ func TestKills(t *testing.T, serve Serve) {
 			proxy.Restore()
 			progress(1)
 		}
-		kill()
+		require.Error(t, kill())
 		w.expireSessions()
 	}
 	t.Logf("%d orders were billed before the last kill", w.owed())
 	w.startProcess(databaseURL)
-	testkit.Eventually(t, "all is to be committed and published", func() bool {
-		return w.committed() == int64(len(records)) && w.number("SELECT count(*) FROM idem_outbox") == 0
-	})
+	testkit.Eventually(t, "all is to be committed", func() bool { return w.committed() == int64(len(records)) })
 
 	require.Equal(t, orders, w.number("SELECT count(*) FROM accounts"), "lost")
 	require.Equal(t, orders, w.owed(), "doubled")
@@ -69,17 +67,13 @@ func TestKills(t *testing.T, serve Serve) {
 	require.Len(t, events, orders, "doubled events")
 }
 
-func (w *world) startProcess(databaseURL string) (kill func()) {
-	cmd := exec.CommandContext(w.t.Context(), os.Args[0], "-test.run=^"+w.t.Name()+"$", "-test.timeout=5m")
-	cmd.Env = append(os.Environ(), brokerVariable+"="+w.broker, databaseVariable+"="+databaseURL)
-	cmd.Stdout, cmd.Stderr = w.t.Output(), w.t.Output()
-	require.NoError(w.t, cmd.Start())
-	kill = sync.OnceFunc(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
+func (w *world) startProcess(databaseURL string) (kill func() error) {
+	return testkit.Start(w.t, func(ctx context.Context) error {
+		cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+w.t.Name()+"$", "-test.timeout=5m")
+		cmd.Env = append(os.Environ(), brokerVariable+"="+w.broker, databaseVariable+"="+databaseURL)
+		cmd.Stdout, cmd.Stderr = w.t.Output(), w.t.Output()
+		return cmd.Run()
 	})
-	w.t.Cleanup(kill)
-	return kill
 }
 
 // expireSessions saves the wait for the timeouts of a killed member and its relay.

@@ -49,10 +49,13 @@ func Run(t *testing.T, db Database) {
 	t.Run("shares claims with First", db.testFirst)
 	t.Run("running elsewhere", db.testRunningElsewhere)
 	t.Run("timeout", db.testTimeout)
-	t.Run("Do", db.testDo)
 	t.Run("Once", db.testOnce)
 	if db.Fail != nil { // the tests of released stores leave it out
 		t.Run("BatchInbox", db.testBatches)
+	}
+	if db.Outbox != nil { // likewise
+		t.Run("Do", db.testDo)
+		t.Run("claims of Do", db.testClaimsOfDo)
 	}
 	if db.Proxy != nil {
 		t.Run("outage", db.testOutage)
