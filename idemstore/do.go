@@ -25,6 +25,8 @@ var doState = inboxState{retries: freeRetries{needsID: true}}
 //   - [ErrMismatch] is final: see [WithDoFingerprint].
 //   - Any other error is a failed attempt. After a few, move the message to your dead letters.
 //
+// A message without an id runs each time. A panic of fn rolls the transaction back, and goes on.
+//
 // While a duplicate is being handled elsewhere, Do waits, and holds no connection. If ctx ends
 // meanwhile, the error is transient. Give ctx a deadline, since nothing else limits fn.
 func Do(ctx context.Context, runner Runner, consumer string, id idem.Identity, fn func(context.Context) error, opts ...InboxOption) (ran bool, err error) {
