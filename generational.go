@@ -237,6 +237,29 @@ func (g *Generational) Forget(id Identity) bool {
 	return s.forget(k)
 }
 
+// watch stands for a delivery that waits, and has to know whether its id was completed, however long
+// that takes. It is no claim, and keeps the id no longer for other callers.
+type watch struct{ hash, token uint64 }
+
+func (g *Generational) watch(ctx context.Context, id Identity) watch {
+	s, k := g.find(id, new(idset.Scratch))
+	s.lock(g.now())
+	s.token++
+	w := watch{k.Hash, s.token}
+	s.watched.Add(k, w.token)
+	g.unlock(ctx, s)
+	return w
+}
+
+// endWatch reports whether the guard has dropped the completed id since the watch began.
+func (g *Generational) endWatch(ctx context.Context, w watch) (dropped bool) {
+	s := g.shard(w.hash)
+	s.lock(g.now())
+	dropped = s.endWatch(w)
+	g.unlock(ctx, s)
+	return dropped
+}
+
 // Lease returns for how long a message stays in flight at least; see [WithLease].
 func (g *Generational) Lease() time.Duration {
 	if g.off() {

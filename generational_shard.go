@@ -24,7 +24,10 @@ type shard struct {
 	halves    int64         // of a window, since the guard's start
 	losses    loss          // that the guard has yet to warn of
 
-	_ [48]byte // makes 256 bytes, so that the allocator aligns a shard to a cache line
+	// The ids of watches move from watched to outlived when their completion is dropped.
+	watched, outlived *idset.Claims
+
+	_ [16]byte // makes 256 bytes, so that the allocator aligns a shard to a cache line
 }
 
 // counts are the counters of [Stats].
@@ -43,11 +46,15 @@ const (
 
 func newShard(c *config, seed maphash.Seed, limit int) *shard {
 	twoLeases := c.lease + min(c.lease, math.MaxInt64-c.lease)
-	return &shard{
+	s := &shard{
 		token:     rand.Uint64() >> 1, // it never gets to 0, the token of the zero Claim
 		inFlight:  newGenerations(twoLeases, idset.NewClaims(limit), idset.NewClaims(limit)),
 		completed: newGenerations(c.window, idset.NewSet(seed, limit), idset.NewSet(seed, limit)),
+		watched:   idset.NewClaims(math.MaxInt32),
+		outlived:  idset.NewClaims(math.MaxInt32),
 	}
+	s.completed.beforeDrop = s.keepWatched
+	return s
 }
 
 // lock locks the shard, forgets what has expired, and returns the time of the call. If
@@ -175,7 +182,28 @@ func (s *shard) wait(now time.Duration, k idset.Key) (done <-chan struct{}, atMo
 }
 
 func (s *shard) forget(k idset.Key) bool {
+	for i := s.outlived.Find(k); i >= 0; i = s.outlived.Find(k) {
+		s.outlived.MoveTo(s.watched, i)
+	}
 	return s.completed.young.Remove(k) || s.completed.old.Remove(k)
+}
+
+// keepWatched notes which watched ids are in a set that is about to be dropped.
+func (s *shard) keepWatched(set *idset.Set) {
+	for i := s.watched.Len() - 1; i >= 0; i-- {
+		if found, _ := set.Has(s.watched.Key(i)); found {
+			s.watched.MoveTo(s.outlived, i)
+		}
+	}
+}
+
+func (s *shard) endWatch(w watch) (outlived bool) {
+	if i := s.watched.FindToken(w.hash, w.token); i >= 0 {
+		s.watched.Remove(i)
+		return false
+	}
+	s.outlived.Remove(s.outlived.FindToken(w.hash, w.token))
+	return true
 }
 
 // addTo adds the shard's part to the guard's Stats.
@@ -204,6 +232,7 @@ type generations[S set] struct {
 	youngStart, oldStart time.Duration // when their lives began
 	early                uint64        // how often ids were forgotten because a set was full
 	lostUntil            time.Duration // all ids from later on are remembered, or expired
+	beforeDrop           func(S)       // may be nil
 }
 
 type set interface {
@@ -225,12 +254,10 @@ func (g *generations[S]) expire(now time.Duration) (dropped bool) {
 	if now-g.oldStart < g.life {
 		return false
 	}
-	dropped = g.old.Len() > 0
-	g.old.Reset(g.young.Len())
+	dropped = g.drop(g.old, g.young.Len())
 	g.oldStart = g.youngStart // it is empty, so it can end with the young one
 	if now-g.youngStart >= g.life {
-		dropped = dropped || g.young.Len() > 0
-		g.young.Reset(0)
+		dropped = g.drop(g.young, 0) || dropped
 		g.youngStart, g.oldStart = now, now
 	}
 	return dropped
@@ -241,13 +268,21 @@ func (g *generations[S]) isHalfOver(now time.Duration) bool { return now-g.young
 
 // rotate makes the young set the old one, and reports whether the old one held any id.
 func (g *generations[S]) rotate(now time.Duration) (dropped bool) {
-	if dropped = g.old.Len() > 0; dropped && !g.isHalfOver(now) {
+	if dropped = g.drop(g.old, g.young.Len()); dropped && !g.isHalfOver(now) {
 		g.early++
 		g.lostUntil = g.youngStart
 	}
-	g.old.Reset(g.young.Len())
 	g.young, g.old = g.old, g.young
 	g.youngStart, g.oldStart = now, g.youngStart
+	return dropped
+}
+
+// drop empties a set, and reports whether it held any id.
+func (g *generations[S]) drop(set S, expected int) (dropped bool) {
+	if dropped = set.Len() > 0; dropped && g.beforeDrop != nil {
+		g.beforeDrop(set)
+	}
+	set.Reset(expected)
 	return dropped
 }
 

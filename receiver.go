@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem/internal/history"
+	"github.com/idem-go/idem/internal/overtime"
 )
 
 // Receiver handles the deliveries of a broker's client. It asks the guard about each of
@@ -25,6 +26,9 @@ import (
 // goroutine.
 type Receiver[D Delivery] struct {
 	// Guard decides whether a message has to run. If it is nil, every delivery runs.
+	//
+	// A duplicate is skipped however long it waits in the Receiver, even beyond the guard's window.
+	// That needs one of idem's guards, without a wrapper.
 	Guard IdempotencyGuard
 
 	// Handle handles a message. After an error, or a panic, it is called again; see
@@ -131,7 +135,12 @@ func (r *Receiver[D]) Receive(ctx context.Context, d D) error {
 		receives.Store(true)
 		r.checkAttempts(ctx)
 	}
-	t := newTask(ctx, ctx, r, d)
+	handlerCtx := ctx
+	if r.Timeout > 0 {
+		limit := ctx
+		handlerCtx = context.WithValue(ctx, overtime.LimitKey{}, &limit)
+	}
+	t := newTask(ctx, handlerCtx, r, d)
 	defer t.free()
 	return t.handle().err
 }

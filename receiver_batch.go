@@ -17,6 +17,7 @@ import (
 	"github.com/idem-go/idem/internal/batch"
 	"github.com/idem-go/idem/internal/ctxjoin"
 	"github.com/idem-go/idem/internal/logging"
+	"github.com/idem-go/idem/internal/overtime"
 	"github.com/idem-go/idem/internal/semaphore"
 )
 
@@ -25,7 +26,7 @@ type BatchOptions struct {
 	// Size is the most messages in one call. 0 is 100.
 	Size int
 
-	// Concurrency is the most batches at once. As many retries may run beside them. 0 is 4.
+	// Concurrency is the most batches at once. As many retries may run alone beside them. 0 is 4.
 	Concurrency int
 }
 
@@ -33,6 +34,12 @@ const (
 	defaultBatchSize        = 100
 	defaultBatchConcurrency = 4
 	batchLinger             = 50 * time.Millisecond
+	firstBatchPause         = 5 * time.Millisecond
+	maxBatchPause           = time.Second
+
+	// probeInterval finds a message whose own dependency stays down, and which fails each batch that it
+	// joins. It is high, since after an outage those calls could use up a quota, and cause the next.
+	probeInterval = 10
 )
 
 // BatchErrors is an error with which the handler of a [Batch] gives each message a result of its
@@ -81,11 +88,14 @@ func (e BatchErrors) Unwrap() []error {
 // If handle returns nil or a [Transient] error, that is the result of each message. After any other
 // error or outcome, or a panic, the batch is split, and handle is called with each half. So a call
 // that fails must be safe to repeat. A message uses an attempt only if it fails alone, or by
-// [BatchErrors]. Its retries run alone.
+// [BatchErrors].
+//
+// After a Transient error a message joins another batch, though every tenth time it runs alone. After
+// any other failure, or a timeout, its retries run alone.
 //
 // The context of a call has the values of its first message's, and ends when that of any of its
-// messages does. The failures of such a call use no attempt, unless it had just one message.
-// A message that has waited for half of [Receiver.Timeout] is retried later, also without using one.
+// messages does. The failures of such a call use no attempt, unless it had just one message. Each call
+// has the whole [Receiver.Timeout]. A message that has waited that long for one is retried later.
 //
 // Invalid arguments make each run return a Transient error that wraps [ErrInvalidOption].
 func Batch[D Delivery](handle func(context.Context, []D) error, opts BatchOptions) func(context.Context, D) error {
@@ -98,7 +108,9 @@ func Batch[D Delivery](handle func(context.Context, []D) error, opts BatchOption
 		limits:  batch.Limits{Size: cmp.Or(opts.Size, defaultBatchSize), InFlight: concurrency, Linger: batchLinger},
 		retries: make(semaphore.Semaphore, concurrency),
 	}
-	b.queue = batch.NewQueue(b.limits, b.calls.run)
+	b.queue = batch.NewQueue(b.limits, func(members []*member[D]) {
+		b.queue.Pause(b.batchOutage.pause(b.calls.run(members)))
+	})
 	return b.receive
 }
 
@@ -124,14 +136,36 @@ type batcher[D Delivery] struct {
 	queue          *batch.Queue[*member[D]]
 	retries        semaphore.Semaphore
 	workersChecked atomic.Bool
+
+	batchOutage, retryOutage outage
+}
+
+// outage counts the calls in a row that have failed with a Transient error.
+type outage struct{ calls atomic.Int64 }
+
+// pause returns how long to wait before the next call. In an outage calls fail quickly, and would
+// follow each other too fast for batches to fill.
+func (o *outage) pause(transient bool) time.Duration {
+	if !transient {
+		o.calls.Store(0)
+	} else if n := o.calls.Add(1); n > 1 {
+		return backoff.Exponential(int(n), firstBatchPause, maxBatchPause)
+	}
+	return 0
 }
 
 // receive returns only when no call has the message, since that frees its claim and its group.
 func (b *batcher[D]) receive(ctx context.Context, d D) error {
 	b.checkWorkers(ctx)
-	m := newMember(ctx, d)
-	if isRetry(ctx) {
-		return b.runAlone(m)
+	m := &member[D]{ctx: ctx, d: d, arrived: time.Now(), result: make(chan error, 1)}
+	m.batching, _ = ctx.Value(retryKey{}).(batching)
+	switch {
+	case m.batching.alone && !b.retries.Acquire(ctx):
+		return errNoCall
+	case m.batching.alone, m.batching.transients >= probeInterval && b.retries.TryAcquire():
+		m.batching.transients = 0
+		time.AfterFunc(b.retryOutage.pause(b.calls.run([]*member[D]{m})), b.retries.Release)
+		return <-m.result
 	}
 	withdraw := b.queue.Add(m)
 	select {
@@ -142,16 +176,6 @@ func (b *batcher[D]) receive(ctx context.Context, d D) error {
 	if withdraw() {
 		return errNoCall
 	}
-	return <-m.result
-}
-
-// runAlone keeps a message that hangs from failing one batch after another.
-func (b *batcher[D]) runAlone(m *member[D]) error {
-	if !b.retries.Acquire(m.ctx) {
-		return errNoCall
-	}
-	defer b.retries.Release()
-	b.calls.run([]*member[D]{m})
 	return <-m.result
 }
 
@@ -167,7 +191,7 @@ func (b *batcher[D]) checkWorkers(ctx context.Context) {
 
 // The Receiver tells a Batch these things through the handler's context.
 type (
-	retryKey    struct{} // has a value if the message has failed before
+	retryKey    struct{} // has a batching if the message has failed before
 	settingsKey struct{} // has a consumeSettings under Consume
 )
 
@@ -176,11 +200,25 @@ type consumeSettings struct {
 	logger  *slog.Logger
 }
 
-func markRetry(ctx context.Context) context.Context {
-	return context.WithValue(ctx, retryKey{}, true)
+// batching says how the retry of a message is to run. The Receiver keeps it from one run to the next.
+// A run that has only waited changes nothing.
+type batching struct {
+	alone      bool // so that a message that hangs doesn't fail one batch after another
+	transients int  // calls that have failed with a Transient error since it last ran alone
 }
 
-func isRetry(ctx context.Context) bool { return ctx.Value(retryKey{}) != nil }
+// batchingOf returns what a Batch has planned with a Transient result, or nil. After other failures
+// the retry runs alone.
+func batchingOf(err error) *batching {
+	var transient *transientError
+	for errors.As(err, &transient) && transient.batching == nil {
+		err = transient.error
+	}
+	if transient == nil {
+		return nil
+	}
+	return transient.batching
+}
 
 func consumeOf(ctx context.Context) consumeSettings {
 	settings, _ := ctx.Value(settingsKey{}).(consumeSettings)
@@ -189,30 +227,30 @@ func consumeOf(ctx context.Context) consumeSettings {
 
 // member is one run of a message under a [Batch].
 type member[D Delivery] struct {
-	ctx       context.Context
-	d         D
-	lastStart time.Time  // of a call with this message; zero without a deadline
-	result    chan error // gets one value
+	ctx      context.Context
+	d        D
+	arrived  time.Time
+	batching batching // of this run; after a call, of the next
+	called   bool
+	result   chan error // gets one value
 }
 
-// newMember leaves a call half of the message's time. With less, the message would end the context
-// of its whole batch early, and a timeout would say nothing about the message.
-func newMember[D Delivery](ctx context.Context, d D) *member[D] {
-	m := &member[D]{ctx: ctx, d: d, result: make(chan error, 1)}
-	if deadline, ok := ctx.Deadline(); ok {
-		m.lastStart = deadline.Add(-time.Until(deadline) / 2)
+func (m *member[D]) finish(err error) {
+	if m.called && IsTransient(err) {
+		next := m.batching
+		err = &transientError{err, &next}
 	}
-	return m
+	m.result <- err
 }
 
 // obstacle returns the message's result if it can't be part of a call that begins now, or else nil.
-func (m *member[D]) obstacle(now time.Time) error {
+func (m *member[D]) obstacle() error {
 	switch {
 	case m.d.Settled() != Unsettled:
 		return errors.New("idem: the delivery was settled while it waited for its batch")
 	case m.d.Lost():
 		return Transient(errLost)
-	case m.ctx.Err() != nil, !m.lastStart.IsZero() && now.After(m.lastStart):
+	case hasEnded(m.ctx):
 		return errNoCall
 	}
 	return nil
@@ -225,40 +263,44 @@ type batchCalls[D Delivery] struct {
 	mixLogged          atomic.Bool
 }
 
-// run gives each member its result as soon as that is known.
-func (c *batchCalls[D]) run(members []*member[D]) {
+// run gives each member its result as soon as that is known. It reports whether the first call has
+// given each a Transient error.
+func (c *batchCalls[D]) run(members []*member[D]) (transient bool) {
 	members = callable(members)
 	if len(members) == 0 {
-		return
+		return false
 	}
 	ended, err := c.call(members)
 	results, split := resultsOf(err, len(members), ended)
+	alone := split || errors.Is(ended, context.DeadlineExceeded) || errors.Is(cmp.Or(results...), batch.ErrWrongLength)
 	var again []*member[D]
 	for i, m := range members {
+		m.called, m.batching = true, batching{alone: alone, transients: m.batching.transients + 1}
 		switch {
 		case split && m.d.Settled() != Unsettled:
 			m.result <- err
 		case split, results[i] == batch.ErrAgain: //nolint:errorlint // it is never wrapped
 			again = append(again, m)
 		default:
-			m.result <- results[i]
+			m.finish(results[i])
 		}
 	}
 	if !split {
 		c.run(again)
-		return
+		return !slices.ContainsFunc(results, func(err error) bool { return !IsTransient(err) })
 	}
 	c.log(members[0].ctx, throttled(&c.splitLog, slog.LevelInfo), "idem: a batch failed, and is split", "messages", len(members), "error", err)
 	c.run(again[:len(again)/2])
 	c.run(again[len(again)/2:])
+	return false
 }
 
 // callable returns the members that may be part of a call, and gives the others their results.
 func callable[D Delivery](members []*member[D]) []*member[D] {
-	now, rest := time.Now(), members[:0]
+	rest := members[:0]
 	for _, m := range members {
-		if err := m.obstacle(now); err != nil {
-			m.result <- err
+		if err := m.obstacle(); err != nil {
+			m.finish(err)
 		} else {
 			rest = append(rest, m)
 		}
@@ -266,12 +308,16 @@ func callable[D Delivery](members []*member[D]) []*member[D] {
 	return rest
 }
 
-// call returns the handler's error, and whether its context had ended by then. The handler has a
-// goroutine of its own, so that runtime.Goexit leaves no member without a result.
-func (c *batchCalls[D]) call(members []*member[D]) (ended bool, err error) {
+// call returns the handler's error, and why its context had ended by then, if it had. The handler has
+// a goroutine of its own, so that runtime.Goexit leaves no member without a result.
+func (c *batchCalls[D]) call(members []*member[D]) (ended, err error) {
 	deliveries, contexts := make([]D, len(members)), make([]context.Context, len(members))
+	first := members[0].arrived
 	for i, m := range members {
 		deliveries[i], contexts[i] = m.d, m.ctx
+		if m.arrived.Before(first) {
+			first = m.arrived
+		}
 	}
 	ctx := contexts[0]
 	if len(members) > 1 {
@@ -281,6 +327,10 @@ func (c *batchCalls[D]) call(members []*member[D]) (ended bool, err error) {
 		ctx, cancel = ctxjoin.EndingWith(values, contexts[1:]...)
 		defer cancel()
 	}
+	ctx, cancel := overtime.Add(ctx, time.Since(first), func() bool {
+		return slices.ContainsFunc(deliveries, D.Lost) || slices.ContainsFunc(contexts, overtime.IsOver)
+	})
+	defer cancel()
 	returned := make(chan error)
 	go func() {
 		err := errAbandoned
@@ -289,7 +339,10 @@ func (c *batchCalls[D]) call(members []*member[D]) (ended bool, err error) {
 		err = inspected(batch.Call[BatchErrors](deliveries, func(passed []D) error { return c.handle(ctx, passed) }))
 	}()
 	err = <-returned
-	return hasEnded(ctx), err
+	if hasEnded(ctx) {
+		ended = cmp.Or(context.Cause(ctx), context.DeadlineExceeded)
+	}
+	return ended, err
 }
 
 // hasEnded doesn't wait for the timer of ctx, which a driver's own deadline may be ahead of.
@@ -317,9 +370,10 @@ func (c *batchCalls[D]) log(ctx context.Context, level slog.Level, text string, 
 
 // resultsOf returns what the error of a call means for each of its n messages, or reports that
 // only a split can tell.
-func resultsOf(err error, n int, contextEnded bool) (results []error, split bool) {
+func resultsOf(err error, n int, ended error) (results []error, split bool) {
 	each, isEach := err.(BatchErrors) //nolint:errorlint // a wrapper may add a failure of the whole batch
-	excused := contextEnded && n > 1  // any message may have been the slow one
+	// Any message may have been the slow one, and after a cut none has had its time.
+	excused := ended != nil && n > 1 || errors.Is(ended, overtime.ErrCut)
 	switch {
 	case isEach && len(each) != n:
 		err = batch.WrongLength(len(each), n)
@@ -330,10 +384,12 @@ func resultsOf(err error, n int, contextEnded bool) (results []error, split bool
 		return excuseFailures(each), false
 	case isEach:
 		return each, false
-	case n == 1, err == nil, IsTransient(err) && outcomeOf(err) == Unsettled:
-	case excused:
+	case err == nil, IsTransient(err) && outcomeOf(err) == Unsettled:
+	case excused && n > 1:
 		err = excuse(err)
-	default:
+	case excused:
+		return excuseFailures([]error{err}), false
+	case n > 1:
 		return nil, true
 	}
 	results = make([]error, n)

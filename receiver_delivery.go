@@ -119,7 +119,7 @@ func Transient(err error) error {
 	if err == nil {
 		return nil
 	}
-	return &transientError{err}
+	return &transientError{error: err}
 }
 
 // IsTransient reports whether err is, or wraps, a result of [Transient].
@@ -128,7 +128,10 @@ func IsTransient(err error) bool {
 	return errors.As(err, &transient)
 }
 
-type transientError struct{ error }
+type transientError struct {
+	error
+	batching *batching // see batchingOf
+}
 
 func (e *transientError) Unwrap() error { return e.error }
 

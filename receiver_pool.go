@@ -10,6 +10,7 @@ import (
 	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/grouporder"
 	"github.com/idem-go/idem/internal/latch"
+	"github.com/idem-go/idem/internal/overtime"
 	"github.com/idem-go/idem/internal/semaphore"
 )
 
@@ -48,6 +49,7 @@ func newPool[D Delivery](ctx context.Context, r *Receiver[D], workers int) *pool
 	}
 	p.stopCtx, p.stop = context.WithCancel(ctx)
 	values := context.WithValue(context.WithoutCancel(ctx), settingsKey{}, consumeSettings{workers: workers, logger: r.Logger})
+	values = context.WithValue(values, overtime.LimitKey{}, &p.handlerCtx)
 	p.handlerCtx, p.cancelHandlers = context.WithCancel(values)
 	go p.watch()
 	return p
@@ -131,6 +133,7 @@ func (p *pool[D]) start(d D) {
 
 // park lets t wait for its group without a goroutine, until it may run or has to leave.
 func (p *pool[D]) park(t *task[D]) {
+	t.claim.watch(t.id)
 	ticket := t.turn.ticket // t may be gone as soon as it is lost
 	stopWatching := latch.AfterFunc(t.lossCtx, func() { p.spawn(t) })
 	p.groups.Park(ticket, &parkedTask[D]{p, t, stopWatching})

@@ -24,6 +24,7 @@ type failureRecord struct {
 	cause       error     // of the latest run
 	rejected    bool      // the message is to be rejected, without another run
 	owesBackoff bool      // the delivery ended before the backoff could begin
+	batching    batching
 
 	blame blame // within one delivery
 }
@@ -45,6 +46,11 @@ func (b *blame) add(d time.Duration) {
 func (f *failureRecord) add(r *run, counts bool) {
 	f.runs++
 	f.cause, f.last = r.err, time.Now()
+	if r.batching != nil {
+		f.batching = *r.batching
+	} else if !r.transient {
+		f.batching.alone = true
+	}
 	if f.first.IsZero() {
 		f.first = f.last
 	}

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"log/slog"
 	"time"
+
+	"github.com/idem-go/idem/internal/guardmemory"
 )
 
 var (
@@ -191,6 +193,7 @@ func (t *task[D]) cleanUp(end ending) {
 	t.notice.end()
 	t.turn.release()
 	t.extension.Stop()
+	t.claim.endWatch()
 	var handled time.Time
 	if end.result == Handled {
 		handled = t.run.started.Add(t.run.took)
@@ -211,6 +214,33 @@ type heldClaim struct {
 	claim   Claim
 	since   time.Time // when the claim was begun
 	checked time.Time // when begin last let the message run
+
+	memory  *Generational // nil unless the id is being watched
+	watched watch
+}
+
+// watch is called before a wait. Without a claim, the guard could meanwhile forget that the message
+// is a duplicate.
+func (c *heldClaim) watch(id Identity) {
+	if c.held || c.memory != nil || c.guard == nil || id.ID == "" {
+		return
+	}
+	memory, ok := c.guard.(*Generational)
+	if !ok {
+		memory, _ = guardmemory.Of(c.guard).(*Generational)
+	}
+	if !memory.off() {
+		_ = c.report.protect("the guard", func() { c.watched, c.memory = memory.watch(c.report.ctx, id), memory }) // protect logs it
+	}
+}
+
+// endWatch reports whether the message is a duplicate that the guard no longer knows.
+func (c *heldClaim) endWatch() (forgotten bool) {
+	if memory := c.memory; memory != nil {
+		c.memory = nil
+		_ = c.report.protect("the guard", func() { forgotten = memory.endWatch(c.report.ctx, c.watched) })
+	}
+	return forgotten
 }
 
 // coversAnotherRun reports whether the claim of an earlier attempt is sure to last. A claim in a

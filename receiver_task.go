@@ -47,6 +47,7 @@ type run struct {
 	outcome   Outcome // what err asks for; Unsettled for a plain error
 	duplicate bool
 	transient bool
+	batching  *batching // what a Batch has planned for the retry; may be nil
 }
 
 // newTask returns a task for d. Tasks are reused: call free.
@@ -118,6 +119,9 @@ func (t *task[D]) awaitTurn() action {
 	t.turn.awaitGroup(t.lossCtx)
 	t.awaitWorker()
 	next := t.situation().beforeRun()
+	if next == actRequeueHeld && t.claim.endWatch() {
+		next = actSkip
+	}
 	if next != actClaim {
 		t.turn.release() // a slow requeue or rejection must not block other messages
 	}
@@ -138,6 +142,9 @@ func (t *task[D]) askGuard() action {
 	}
 	if !t.turn.hasCome() {
 		return actAwaitTurn
+	}
+	if t.claim.endWatch() {
+		return actSkip
 	}
 	switch state, err := t.claim.begin(t.handlerCtx, t.id, t.arrived); {
 	case err != nil:
@@ -218,7 +225,7 @@ func (t *task[D]) callHandler() (err error) {
 	t.run = run{number: t.run.number + 1, started: t.claim.checked}
 	ctx, scope := revocable.Begin(t.handlerCtx, t.revocation(), t.r.Timeout)
 	if t.failures.runs > 0 {
-		ctx = markRetry(ctx)
+		ctx = context.WithValue(ctx, retryKey{}, t.failures.batching)
 	}
 	t.extension.BeginRun(t.run.started)
 	t.r.monitor().startRun(&t.activity, t.run.started)
@@ -264,6 +271,7 @@ func (r *run) classify(err error, report *reporter) {
 	r.outcome = outcomeOf(err)
 	if err != nil {
 		r.duplicate, r.transient = errors.Is(err, ErrDuplicate), IsTransient(err)
+		r.batching = batchingOf(err)
 	}
 }
 
@@ -271,6 +279,7 @@ func (r *run) classify(err error, report *reporter) {
 func (t *task[D]) wait(block func(context.Context)) {
 	t.turn.release()
 	t.turn.waited = true
+	t.claim.watch(t.id)
 	ctx, cancel := context.WithCancel(t.stopCtx)
 	defer cancel()
 	stopWatching := context.AfterFunc(t.lossCtx, cancel)

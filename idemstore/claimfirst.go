@@ -131,13 +131,15 @@ func (f *ClaimFirst) Close(ctx context.Context) error {
 }
 
 // retry repeats a call until the store takes it or returns ErrLost, for about limit at most, and
-// returns its last error. An outage is logged once, however many claims wait.
-func (f *ClaimFirst) retry(limit time.Duration, call storeCall) error {
+// returns its last error. An outage is logged once, however many claims wait. The first call has
+// firstTimeout.
+func (f *ClaimFirst) retry(limit, firstTimeout time.Duration, call storeCall) error {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	failed := false
+	failed, timeout := false, firstTimeout
 	err := f.completions.retry(ctx, func() error {
-		err := callDetached(ctx, storeTimeout, call)
+		err := callDetached(ctx, timeout, call)
+		timeout = storeTimeout
 		switch {
 		case errors.Is(err, ErrLost): // no retry can change that
 			cancel()

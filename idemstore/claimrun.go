@@ -182,7 +182,7 @@ func (r *claimRun) releaseNow(ctx context.Context) {
 
 // releaseInBackground retries the release until the claim has expired, which has the same effect.
 func (r *claimRun) releaseInBackground() {
-	r.runner.completions.background(func() { _ = r.runner.retry(r.ttl, r.release) })
+	r.runner.completions.background(func() { _ = r.runner.retry(r.ttl, storeTimeout, r.release) })
 }
 
 // complete returns ErrLost if the claim is another's. If the store fails, complete
@@ -199,11 +199,12 @@ func (r *claimRun) complete(ctx context.Context, result []byte) error {
 }
 
 // retryCompletion retries for as long as the completed claim would have lasted. After half a lease
-// it leaves the result out: one that the store doesn't take must not cost the claim.
+// it leaves the result out: one that the store doesn't take must not cost the claim. The first retry
+// may take a third of the lease, in case the store is only slow.
 func (r *claimRun) retryCompletion(result []byte) {
 	dropResultAt := time.Now().Add(r.lease / 2)
 	hadResult := result != nil
-	err := r.runner.retry(r.keep, func(ctx context.Context) error {
+	err := r.runner.retry(r.keep, max(storeTimeout, r.lease/renewalsPerLease), func(ctx context.Context) error {
 		if time.Now().After(dropResultAt) {
 			result = nil
 		}

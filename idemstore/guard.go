@@ -10,6 +10,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/breaker"
+	"github.com/idem-go/idem/internal/guardmemory"
 	"github.com/idem-go/idem/internal/logging"
 	"github.com/idem-go/idem/internal/semaphore"
 )
@@ -41,12 +42,13 @@ const (
 //   - A store that hung may write claims after their calls have timed out. Those messages wait for
 //     one lease.
 type Guard struct {
-	store      Store
-	name       string
-	window     time.Duration
-	lease      time.Duration
-	failClosed bool
-	logger     *slog.Logger
+	store       Store
+	name        string
+	window      time.Duration
+	lease       time.Duration
+	callTimeout time.Duration
+	failClosed  bool
+	logger      *slog.Logger
 
 	local *idem.Generational
 	held  sync.Map // a heldClaim for the token of each claim in local
@@ -65,6 +67,15 @@ type Guard struct {
 	lookupLog  backoff.Throttle
 }
 
+func init() {
+	guardmemory.Of = func(guard any) any {
+		if g, ok := guard.(*Guard); ok {
+			return g.local
+		}
+		return nil
+	}
+}
+
 // NewGuard returns a guard on a store. Guards of the same name share their claims: use the
 // name of the consumer, such as "billing". Call [Guard.Close] before the program ends.
 func NewGuard(s Store, name string, opts ...Option) (*Guard, error) {
@@ -74,6 +85,7 @@ func NewGuard(s Store, name string, opts ...Option) (*Guard, error) {
 		name:            name,
 		window:          defaultGuardWindow,
 		lease:           defaultGuardLease,
+		callTimeout:     defaultGuardCallTimeout,
 		logger:          slog.Default(),
 		completions:     completionQueue{calls: calls, minBackoff: completionBackoff, maxBackoff: completionBackoff},
 		backgroundCalls: calls,
@@ -139,7 +151,7 @@ func (g *Guard) Release(ctx context.Context, c idem.Claim) {
 }
 
 func (g *Guard) writeRelease(ctx context.Context, c Claim) error {
-	return g.write(ctx, c.ID, func(ctx context.Context) error { return g.store.Release(ctx, c) })
+	return g.write(ctx, c.ID, nil, func(ctx context.Context) error { return g.store.Release(ctx, c) })
 }
 
 // Forget lets a message that was handled run again. It reaches the store and this process's

@@ -30,7 +30,7 @@ type heldClaim struct {
 // open begins a message whose claim it hasn't written.
 func (g *Guard) tryClaim(ctx context.Context, c Claim) (state idem.State, written bool) {
 	var won bool
-	err := g.writeClaim(ctx, c.ID, func(ctx context.Context) (err error) {
+	err := g.writeClaim(ctx, c.ID, nil, func(ctx context.Context) (err error) {
 		won, err = g.store.Claim(ctx, c, g.lease)
 		return err
 	})
@@ -80,7 +80,7 @@ func (g *Guard) lookup(ctx context.Context, c Claim) (claimStatus, error) {
 		rec   Record
 		found bool
 	)
-	err := callDetached(ctx, guardTimeout, func(ctx context.Context) (err error) {
+	err := callDetached(ctx, g.callTimeout, func(ctx context.Context) (err error) {
 		rec, found, err = g.store.Lookup(ctx, c.ID)
 		return err
 	})
@@ -123,7 +123,7 @@ func (g *Guard) startRenewal(local idem.Claim, c Claim, first time.Time) {
 	}
 	r := &renewal{
 		// Renewal goes on when the claim is another's, which may soon be released.
-		renew:    func() (bool, error) { return true, g.writeClaim(context.Background(), c.ID, renew) },
+		renew:    func() (bool, error) { return true, g.writeClaim(context.Background(), c.ID, nil, renew) },
 		lost:     func() {},
 		since:    first.Add(-g.renewalInterval()),
 		interval: g.renewalInterval(),

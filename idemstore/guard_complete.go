@@ -9,20 +9,23 @@ import (
 )
 
 // Complete implements [idem.IdempotencyGuard]. If the store fails, the completion is retried: in
-// the background, or with [FailClosed] before Complete returns.
+// the background, or with [FailClosed] before Complete returns. A slow store has a third of the lease
+// for it.
 func (g *Guard) Complete(ctx context.Context, c idem.Claim) {
 	fits := g.completions.add() // first, so that Close also waits while a renewal ends
 	defer g.completions.done()
 	held, ok := g.stopRenewal(c)
 	g.local.Complete(ctx, held.local) // duplicates in this process needn't wait for the store
-	if !ok || g.writeCompletion(ctx, held) == nil {
+	// Renewals have left the claim two thirds of its lease at least.
+	slow := &slowCall{limit: max(g.callTimeout, g.lease/renewalsPerLease)}
+	if !ok || g.writeCompletion(ctx, held, slow) == nil {
 		return
 	}
 	switch {
 	case g.failClosed:
-		g.retryCompletion(held)
+		g.retryCompletion(held, slow)
 	case fits:
-		g.completions.background(func() { g.retryCompletion(held) })
+		g.completions.background(func() { g.retryCompletion(held, slow) })
 	default: // only this process's memory knows that the message was handled
 		g.dropped.Add(1)
 		if g.droppedLog.Allow(warnInterval) {
@@ -40,13 +43,13 @@ func (g *Guard) logDropped(ctx context.Context) {
 }
 
 // retryCompletion returns when the store has the completion.
-func (g *Guard) retryCompletion(held heldClaim) {
+func (g *Guard) retryCompletion(held heldClaim, slow *slowCall) {
 	forever := context.Background()
-	_ = g.completions.retry(forever, func() error { return g.writeCompletion(forever, held) })
+	_ = g.completions.retry(forever, func() error { return g.writeCompletion(forever, held, slow) })
 }
 
-func (g *Guard) writeCompletion(ctx context.Context, held heldClaim) error {
-	return g.writeClaim(ctx, held.claim.ID, func(ctx context.Context) error {
+func (g *Guard) writeCompletion(ctx context.Context, held heldClaim, slow *slowCall) error {
+	return g.writeClaim(ctx, held.claim.ID, slow, func(ctx context.Context) error {
 		err := g.store.Complete(ctx, held.claim, nil, g.window)
 		if !errors.Is(err, ErrLost) {
 			return err

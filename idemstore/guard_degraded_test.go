@@ -76,7 +76,7 @@ func TestReadsThatHangTooAddNoDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		require.True(t, handle(t, newTestGuard(t, frozenStore{stalledStore{NewMemory()}}), order))
-		require.Equal(t, 2*guardTimeout, time.Since(start), "the claim and its repetition")
+		require.Equal(t, 2*defaultGuardCallTimeout, time.Since(start), "the claim and its repetition")
 	})
 }
 

@@ -13,19 +13,12 @@ import (
 )
 
 const (
-	// guardTimeout bounds each call of the store. A store that hangs delays a message by twice this.
-	guardTimeout = 500 * time.Millisecond
-
 	// probeEvery is how often a store that is down is asked whether it is back.
 	probeEvery = breaker.ProbeInterval
 
 	// completionBackoff stays below half of probeEvery, with its jitter. It needn't grow, since the
 	// breaker keeps all retries but the probes from the store.
 	completionBackoff = 220 * time.Millisecond
-
-	// catchUpTime is how long replicas take to write the completions that the store has missed: a
-	// second to reconnect, the wait for a probe, and a backoff before and after the probe.
-	catchUpTime = time.Second + 2*probeEvery
 )
 
 var errBreakerOpen = errors.New("idemstore: the store has failed a moment ago")
@@ -33,20 +26,26 @@ var errBreakerOpen = errors.New("idemstore: the store has failed a moment ago")
 // StoreDown reports whether the latest write to the store failed, and failed again when repeated.
 func (g *Guard) StoreDown() bool { return g.writes.Err() != nil }
 
-// write makes a call that writes the claim of id, unless the breaker rejects it.
-func (g *Guard) write(ctx context.Context, id ID, call storeCall) (err error) {
+// write makes a call that writes the claim of id, unless the breaker rejects it. slow is nil except
+// for a completion.
+func (g *Guard) write(ctx context.Context, id ID, slow *slowCall, call storeCall) (err error) {
 	defer func() {
 		if err != nil {
 			g.recovery.schedule(g.recoverStore)
 		}
 	}()
-	if !g.writes.Allow() {
-		return errBreakerOpen
+	if !slow.hasSucceeded() {
+		if !g.writes.Allow() {
+			return errBreakerOpen
+		}
+		ctx = groupcommit.Allow(ctx)
+		err = callDetached(ctx, g.callTimeout, call)
 	}
-	ctx = groupcommit.Allow(ctx)
-	err = callDetached(ctx, guardTimeout, call)
 	if err != nil { // one lost response is no outage
-		err = g.repeatWrite(ctx, id, call, err)
+		var onlySlow bool
+		if onlySlow, err = g.repeatWrite(ctx, id, slow, call, err); onlySlow {
+			return err
+		}
 	}
 	// The outage is recorded before the breaker closes, so that no message begins in between.
 	if err != nil || g.StoreDown() {
@@ -66,20 +65,28 @@ func (g *Guard) write(ctx context.Context, id ID, call storeCall) (err error) {
 
 // repeatWrite repeats a call that failed with firstErr. If that was no refusal, it finds out
 // meanwhile whether reads get a response: afterwards, a store that hangs would cost another timeout.
-func (g *Guard) repeatWrite(ctx context.Context, id ID, call storeCall, firstErr error) error {
-	if g.failClosed || !isNoResponse(firstErr) {
-		return callDetached(ctx, guardTimeout, call)
+// The store is only slow if they do, and the call is a completion that still has time.
+func (g *Guard) repeatWrite(ctx context.Context, id ID, slow *slowCall, call storeCall, firstErr error) (onlySlow bool, err error) {
+	if !isNoResponse(firstErr) || g.failClosed && slow == nil {
+		return false, callDetached(ctx, g.callTimeout, call)
 	}
 	readErr := make(chan error, 1)
 	go func() {
 		_, err := g.lookup(ctx, Claim{ID: id})
 		readErr <- err
 	}()
-	err := callDetached(ctx, guardTimeout, call)
-	if err != nil {
-		g.reads.Record(<-readErr)
+	err = callDetached(ctx, g.callTimeout, func(ctx context.Context) error {
+		if slow != nil {
+			return slow.await(ctx, call)
+		}
+		return call(ctx)
+	})
+	if err == nil {
+		return false, nil
 	}
-	return err
+	failure := <-readErr
+	g.reads.Record(failure)
+	return failure == nil && errors.Is(err, errStillRunning), err
 }
 
 // storeUnreachable reports whether neither writes nor reads get a response.
@@ -94,7 +101,13 @@ func isNoResponse(err error) bool {
 
 // storeRecovered reports whether the store may be asked for a new claim, and can be trusted to
 // know all messages that were handled.
-func (g *Guard) storeRecovered() bool { return !g.writes.Rejecting() && g.outage.caughtUp() }
+func (g *Guard) storeRecovered() bool {
+	return !g.writes.Rejecting() && g.outage.caughtUp(g.catchUpTime())
+}
+
+// catchUpTime is how long replicas take to write the completions that the store has missed: two calls
+// that hang, the wait for a probe, and a backoff before and after the probe.
+func (g *Guard) catchUpTime() time.Duration { return 2*g.callTimeout + 2*probeEvery }
 
 // outageClock notices outages that are long enough for claims to expire. Just after one, a message
 // without a claim may have been handled by a replica that has yet to tell the store.
@@ -118,7 +131,7 @@ func (c *outageClock) recordDown(lease time.Duration) {
 }
 
 // caughtUp reports whether replicas have had catchUpTime since the latest long outage.
-func (c *outageClock) caughtUp() bool {
+func (c *outageClock) caughtUp(catchUpTime time.Duration) bool {
 	lastOutage := c.lastOutage.Load()
 	return lastOutage == nil || time.Since(*lastOutage) > catchUpTime
 }

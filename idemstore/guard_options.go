@@ -9,8 +9,9 @@ import (
 )
 
 const (
-	defaultGuardWindow = time.Hour
-	defaultGuardLease  = 15 * time.Second
+	defaultGuardWindow      = time.Hour
+	defaultGuardLease       = 15 * time.Second
+	defaultGuardCallTimeout = 500 * time.Millisecond
 )
 
 // Option sets one property of a [Guard].
@@ -23,6 +24,12 @@ func WithWindow(d time.Duration) Option { return func(g *Guard) { g.window = d }
 // WithLease sets after how long the messages of a process that died can run elsewhere. The
 // default is 15 seconds. It must be at least a second.
 func WithLease(d time.Duration) Option { return func(g *Guard) { g.lease = d } }
+
+// WithCallTimeout raises the time that the store has for a claim, a renewal, a release or a lookup.
+// If it misses that twice in a row, it counts as down, so a store that hangs delays a message by twice
+// d. The default, 500 ms, is also the least, and a third of the lease the most. A completion may always
+// take that third.
+func WithCallTimeout(d time.Duration) Option { return func(g *Guard) { g.callTimeout = d } }
 
 // WithLogger sets the logger. It gets a line when the store fails, when it is back, when
 // completions are dropped, and for each message that may have been handled twice.
@@ -42,6 +49,10 @@ func (g *Guard) validate() error {
 		return fmt.Errorf("%w: WithWindow(%v): the window must be greater than 0", idem.ErrInvalidOption, g.window)
 	case g.lease < time.Second:
 		return fmt.Errorf("%w: WithLease(%v): the lease must be at least 1s", idem.ErrInvalidOption, g.lease)
+	}
+	if most := max(defaultGuardCallTimeout, g.lease/renewalsPerLease); g.callTimeout < defaultGuardCallTimeout || g.callTimeout > most {
+		return fmt.Errorf("%w: WithCallTimeout(%v): with a lease of %v, the timeout must be from %v to %v",
+			idem.ErrInvalidOption, g.callTimeout, g.lease, defaultGuardCallTimeout, most)
 	}
 	return nil
 }

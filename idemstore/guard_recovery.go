@@ -42,7 +42,7 @@ func (g *Guard) recoverStore() {
 	if g.StoreDown() {
 		// Only a claim shows it: a store that is full still deletes and reads.
 		probe := Claim{ID: NewID("guard probe", g.name), Token: NewToken()}
-		_ = g.writeClaim(ctx, probe.ID, func(ctx context.Context) error { // write logs the result
+		_ = g.writeClaim(ctx, probe.ID, nil, func(ctx context.Context) error { // write logs the result
 			_, err := g.store.Claim(ctx, probe, time.Millisecond)
 			return err
 		})
@@ -51,8 +51,8 @@ func (g *Guard) recoverStore() {
 
 // writeClaim is write for a call that takes, renews or completes a claim. It first repeats a release
 // of that id that has failed, or else this process would take its own old claim for another's.
-func (g *Guard) writeClaim(ctx context.Context, id ID, call storeCall) error {
-	err := g.write(ctx, id, func(ctx context.Context) error {
+func (g *Guard) writeClaim(ctx context.Context, id ID, slow *slowCall, call storeCall) error {
+	err := g.write(ctx, id, slow, func(ctx context.Context) error {
 		if old, found := g.recovery.findUnreleased(id); found {
 			if err := g.store.Release(ctx, old); err != nil {
 				return err

@@ -73,7 +73,9 @@ func (w *claimWatch) poll(ctx context.Context) bool {
 	}
 }
 
-func (w *claimWatch) storeRecovered() bool { return w.outage.caughtUp() && w.guard.storeRecovered() }
+func (w *claimWatch) storeRecovered() bool {
+	return w.outage.caughtUp(w.guard.catchUpTime()) && w.guard.storeRecovered()
+}
 
 // claimExpired reports whether the claim is taken for expired without the store's word for it.
 func (w *claimWatch) claimExpired() bool {

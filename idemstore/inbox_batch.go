@@ -74,19 +74,39 @@ func shareACause(messages []freshMessage) bool {
 	seen := make(map[error]bool)
 	for _, m := range messages {
 		blames := m.result.outcome == idem.Reject || m.result.outcome == idem.Unsettled && !idem.IsTransient(m.result.err)
-		cause := m.result.err
-		for errors.Unwrap(cause) != nil {
-			cause = errors.Unwrap(cause)
-		}
-		if !m.failed() || !blames || !reflect.ValueOf(cause).Comparable() {
+		if !m.failed() || !blames {
 			continue
 		}
-		if seen[cause] {
+		causes := causesOf(m.result.err)
+		if slices.ContainsFunc(causes, func(cause error) bool { return seen[cause] }) {
 			return true
 		}
-		seen[cause] = true
+		for _, cause := range causes {
+			seen[cause] = true
+		}
 	}
 	return false
+}
+
+// causesOf returns the leaves of an error's tree that can be compared.
+func causesOf(err error) (causes []error) {
+	var wrapped []error
+	switch err := err.(type) { //nolint:errorlint // this walks the tree
+	case interface{ Unwrap() error }:
+		wrapped = []error{err.Unwrap()}
+	case interface{ Unwrap() []error }:
+		wrapped = err.Unwrap()
+	}
+	isLeaf := true
+	for _, inner := range wrapped {
+		if inner != nil {
+			causes, isLeaf = append(causes, causesOf(inner)...), false
+		}
+	}
+	if isLeaf && reflect.ValueOf(err).Comparable() {
+		return []error{err}
+	}
+	return causes
 }
 
 // run returns the result of the batch for [idem.Batch].
@@ -207,7 +227,7 @@ func (t *batchTx[D]) failedByMessage(err error) error {
 		case m.result.asksForRollback():
 		case len(t.fresh) == 1:
 			result = t.classify(m, err)
-		case idem.IsTransient(t.classify(m, err)): // its retry, which runs alone, will tell
+		case idem.IsTransient(t.classify(m, err)): // its next runs will tell
 			result = idem.Transient(result)
 		}
 		results[m.position], blamed = result, true

@@ -10,7 +10,10 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/history"
 	"github.com/idem-go/idem/internal/logging"
+	"github.com/idem-go/idem/internal/overtime"
+	"github.com/idem-go/idem/internal/semaphore"
 )
 
 // ErrQuarantined is wrapped by the error with which [Quarantine] rejects a message.
@@ -33,14 +36,15 @@ var ErrQuarantined = errors.New("idemstore: the message is quarantined: its proc
 // without a mark while the store is down, and if it has neither an id nor a redelivery key.
 //
 // Waiting for a suspect, or for a run in another process, uses up no attempt. The time waited is
-// added to the deadline of [idem.Receiver.Timeout]; the end of Drain doesn't cut that added time short.
+// added to the deadline of [idem.Receiver.Timeout]. Suspects that fail without killing the process
+// keep their marks, and get a fifth of the time for their retries.
 func Quarantine[D idem.Delivery](store Store, consumer string, handle func(context.Context, D) error, opts ...QuarantineOption) func(context.Context, D) error {
 	q := &quarantine[D]{consumer: consumer, handle: handle}
 	q.options = quarantineOptions{lease: defaultQuarantineLease, maxRun: defaultQuarantineMaxRun, lock: new(QuarantineLock)}
 	for _, opt := range opts {
 		opt(&q.options)
 	}
-	q.marks = markStore{store: store, lease: q.options.lease, log: q.log}
+	q.marks = markStore{store: store, lease: q.options.lease, calls: make(semaphore.Semaphore, maxMarkCalls), log: q.log}
 	if err := q.validate(); err != nil {
 		return refuse[D](err)
 	}
@@ -62,6 +66,7 @@ type quarantine[D idem.Delivery] struct {
 	handle          func(context.Context, D) error
 	options         quarantineOptions
 	marks           markStore
+	nextRuns        history.History[idem.Identity, time.Time] // of the suspects that have failed alone
 	missingIDLogged atomic.Bool
 	suspectLog      backoff.Throttle
 }
@@ -78,6 +83,9 @@ func (m *candidate[D]) isSuspect() bool { return len(m.leftovers) > 0 }
 
 func (q *quarantine[D]) receive(ctx context.Context, d D) error {
 	m := &candidate[D]{delivery: d, arrived: time.Now(), id: q.markedID(ctx, d)}
+	if due, found := q.nextRuns.Load(m.id); found && time.Now().Before(due) { // it takes no worker meanwhile
+		return idem.Transient(fmt.Errorf("idemstore: the message is a suspect of Quarantine, and runs alone again in %v", time.Until(due).Round(time.Second)))
+	}
 	if marked, err := q.runUnlessMarked(ctx, m); !marked {
 		return err
 	}
@@ -129,11 +137,11 @@ func (q *quarantine[D]) markIDs(m *candidate[D]) []ID {
 // The mark lasts only while the lock is held. So a message that merely waits isn't blamed for a
 // death, and neither is one that has finished.
 func (q *quarantine[D]) runUnlessMarked(ctx context.Context, m *candidate[D]) (marked bool, err error) {
-	unlock, err := q.awaitTurn(ctx, m)
+	turn, err := q.awaitTurn(ctx, m)
 	if err != nil {
 		return false, err
 	}
-	defer unlock()
+	defer turn.release()
 	unmark, marked := q.marks.place(ctx, markID(q.consumer, m.id, len(m.leftovers)), q.options.maxRun)
 	if marked {
 		return true, nil
@@ -145,42 +153,55 @@ func (q *quarantine[D]) runUnlessMarked(ctx context.Context, m *candidate[D]) (m
 
 	overlong := time.AfterFunc(q.options.maxRun, func() {
 		unmark()
-		unlock()
+		turn.release()
 	})
 	defer overlong.Stop()
 	err = q.callHandler(ctx, m, unmark)
-	if m.isSuspect() && isFinished(m.delivery, err) { // a run that failed may not have reached the fatal code
+	switch {
+	case !m.isSuspect():
+	case isFinished(m.delivery, err):
 		unmark()
 		q.marks.remove(ctx, m.leftovers...)
+	default: // it keeps its marks, since a run that failed may not have reached the fatal code
+		q.nextRuns.Save(m.id, turn.bookNext())
 	}
 	return false, err
 }
 
-func (q *quarantine[D]) callHandler(ctx context.Context, m *candidate[D], unmark func()) error {
+func (q *quarantine[D]) callHandler(runCtx context.Context, m *candidate[D], unmark func()) error {
 	if m.isSuspect() {
-		q.logSuspect(ctx, m)
+		q.logSuspect(runCtx, m)
 	}
-	ctx, cancel := withOvertime(ctx, m.delivery, time.Since(m.arrived))
+	ctx, cancel := overtime.Add(runCtx, time.Since(m.arrived), func() bool { return m.delivery.Lost() || overtime.IsOver(runCtx) })
 	defer cancel()
 	if m.id.ID != "" {
 		// After Drain the process exits even if the handler goes on, and that is no death.
 		defer afterCancel(ctx, unmark)()
 	}
 	err := q.handle(ctx, m.delivery)
-	if errors.Is(context.Cause(ctx), errDeliveryLost) { // the handler hasn't had its whole Timeout
+	if overtime.WasCut(ctx) {
 		return idem.Transient(err)
 	}
 	return err
 }
 
+// afterCancel is [context.AfterFunc], except that f isn't called at a deadline.
+func afterCancel(ctx context.Context, f func()) (stop func() bool) {
+	return context.AfterFunc(ctx, func() {
+		if errors.Is(ctx.Err(), context.Canceled) {
+			f()
+		}
+	})
+}
+
 // reject settles the delivery itself, since the marks have to stay until that has succeeded.
 func (q *quarantine[D]) reject(ctx context.Context, m *candidate[D]) error {
-	unlock, err := q.awaitTurn(ctx, m)
+	turn, err := q.awaitTurn(ctx, m)
 	if err != nil {
 		return err
 	}
 	var pause time.Duration
-	defer func() { time.AfterFunc(pause, unlock) }()
+	defer func() { time.AfterFunc(pause, turn.release) }()
 	if err := mayBegin(ctx, m.delivery); err != nil {
 		return err
 	}
@@ -197,15 +218,15 @@ func (q *quarantine[D]) reject(ctx context.Context, m *candidate[D]) error {
 }
 
 // awaitTurn takes the lock, which a suspect shares with no other message.
-func (q *quarantine[D]) awaitTurn(ctx context.Context, m *candidate[D]) (unlock func(), err error) {
+func (q *quarantine[D]) awaitTurn(ctx context.Context, m *candidate[D]) (turn *lockTurn, err error) {
 	lost := context.Background()
 	if d, ok := idem.Delivery(m.delivery).(idem.WaitLimiter); ok {
 		lost = d.WaitContext()
 	}
-	turn := q.options.lock.request(m.isSuspect())
+	turn = q.options.lock.request(m.isSuspect())
 	select {
 	case <-turn.granted:
-		return turn.release, nil
+		return turn, nil
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	case <-lost.Done():

@@ -1,8 +1,10 @@
 package idemstore
 
 import (
+	"cmp"
 	"slices"
 	"sync"
+	"time"
 )
 
 // QuarantineLock lets a suspect run alone among the messages of each [Quarantine] that has the lock;
@@ -13,6 +15,8 @@ type QuarantineLock struct {
 	holders   int
 	exclusive bool // the one holder is a suspect
 	waiting   []*lockTurn
+	freed     time.Time // when a suspect last gave the lock up
+	booked    time.Time // the expected end of the last run that bookNext has granted
 }
 
 // lockTurn is one request for a QuarantineLock.
@@ -21,11 +25,16 @@ type lockTurn struct {
 	exclusive bool
 	granted   chan struct{} // closed when the turn has come
 	held      bool
+
+	began, ended time.Time // of the time in which a suspect has kept other messages waiting
 }
 
 // request doesn't wait. The caller has to release the turn, whether or not it has come.
 func (l *QuarantineLock) request(exclusive bool) *lockTurn {
 	t := &lockTurn{lock: l, exclusive: exclusive, granted: make(chan struct{})}
+	if exclusive {
+		t.began = time.Now()
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.waiting = append(l.waiting, t)
@@ -41,10 +50,29 @@ func (t *lockTurn) release() {
 	if t.held {
 		t.held = false
 		l.holders--
+		if t.exclusive {
+			t.ended = time.Now()
+			l.freed = t.ended
+		}
 	} else if i := slices.Index(l.waiting, t); i >= 0 {
 		l.waiting = slices.Delete(l.waiting, i, i+1)
 	}
 	l.grantLocked()
+}
+
+// pausePerRun leaves suspects that keep failing a fifth of the time.
+const pausePerRun = 4
+
+// bookNext returns when the suspect of this turn may ask for its next one. Before each such turn,
+// other messages have the lock for pausePerRun times as long as this one has taken.
+func (t *lockTurn) bookNext() time.Time {
+	l, now := t.lock, time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	took := cmp.Or(t.ended, now).Sub(t.began)
+	due := now.Add(max(0, l.booked.Sub(now)) + pausePerRun*took)
+	l.booked = due.Add(took)
+	return due
 }
 
 func (l *QuarantineLock) grantLocked() {
@@ -55,6 +83,9 @@ func (l *QuarantineLock) grantLocked() {
 		}
 		l.holders++
 		l.exclusive, t.held = t.exclusive, true
+		if t.exclusive && t.began.Before(l.freed) { // until then it was the other suspect's doing
+			t.began = l.freed
+		}
 		close(t.granted)
 		granted++
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/semaphore"
 )
 
 // A mark is a running claim that is written for markLifetime, and renewed while its handler runs.
@@ -36,7 +37,11 @@ func markID(consumer string, id idem.Identity, number int) ID {
 }
 
 const (
-	markCallTimeout                        = 2 * time.Second
+	markCallTimeout = 2 * time.Second
+	// maxMarkCalls keeps the calls of many workers in a queue of Quarantine's own, where their timeout
+	// hasn't begun. In the queue of a small pool, they would look like an outage.
+	maxMarkCalls = 64
+
 	firstReleaseBackoff, maxReleaseBackoff = 100 * time.Millisecond, 5 * time.Second
 )
 
@@ -48,6 +53,7 @@ const (
 type markStore struct {
 	store    Store
 	lease    time.Duration
+	calls    semaphore.Semaphore // renewals pass it, since they can't wait
 	log      func(ctx context.Context, level slog.Level, text string, attrs ...any)
 	warnings backoff.Throttle
 
@@ -62,14 +68,15 @@ func (s *markStore) place(ctx context.Context, id ID, maxRun time.Duration) (unm
 	if id == (ID{}) {
 		return func() {}, false
 	}
-	if err := s.outage(); err != nil {
-		s.warnOfOutage(ctx, err)
-		return func() {}, false
-	}
-	mark, since := Claim{ID: id, Token: NewToken(), Fingerprint: markFingerprint}, time.Now()
+	mark := Claim{ID: id, Token: NewToken(), Fingerprint: markFingerprint}
+	var since time.Time
 	var won bool
 	err := s.call(ctx, mark, func(ctx context.Context) (err error) {
+		since = time.Now()
 		won, err = s.store.Claim(ctx, mark, markLifetime)
+		if err != nil { // it may yet be written, after its release, and count as left behind a lease later
+			time.AfterFunc(s.lease, func() { s.remove(ctx, mark) })
+		}
 		return err
 	})
 	if err != nil || !won {
@@ -137,19 +144,29 @@ func (s *markStore) leftovers(ctx context.Context, ids []ID) ([]Claim, error) {
 // remove releases marks, the last one first, so that an interruption leaves no gap in their numbers.
 func (s *markStore) remove(ctx context.Context, marks ...Claim) {
 	for _, mark := range slices.Backward(marks) {
-		if err := s.outage(); err != nil {
+		sent := false
+		err := s.call(ctx, mark, func(ctx context.Context) error {
+			sent = true
+			return s.store.Release(ctx, mark)
+		})
+		if !sent {
 			s.releaseLater(ctx, mark, err)
-		} else {
-			_ = s.call(ctx, mark, func(ctx context.Context) error { return s.store.Release(ctx, mark) }) // it is retried
 		}
 	}
 }
 
-// call makes a call that concerns mark. If it fails, the store is down until mark is released.
+// call makes a call that concerns mark, unless the store is down. If the call fails, the store is
+// down until mark is released.
 func (s *markStore) call(ctx context.Context, mark Claim, call storeCall) error {
-	err := callDetached(ctx, markCallTimeout, call)
+	s.calls.Acquire(context.Background())
+	err := s.outage()
+	if err == nil {
+		if err = callDetached(ctx, markCallTimeout, call); err != nil {
+			s.releaseLater(ctx, mark, err)
+		}
+	}
+	s.calls.Release()
 	if err != nil {
-		s.releaseLater(ctx, mark, err)
 		s.warnOfOutage(ctx, err)
 	}
 	return err

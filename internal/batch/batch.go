@@ -49,11 +49,12 @@ type Batcher[In, Out any] struct {
 	limits Limits
 	send   SendFunc[In, Out]
 
-	mu         sync.Mutex
-	queue      []*call[In, Out]
-	inFlight   int
-	collecting bool        // a request counts as in flight, but has not taken its calls yet
-	linger     *time.Timer // nil until it is first needed
+	mu          sync.Mutex
+	queue       []*call[In, Out]
+	inFlight    int
+	collecting  bool        // a request counts as in flight, but has not taken its calls yet
+	linger      *time.Timer // nil until it is first needed
+	pausedUntil time.Time
 }
 
 // call is one call of Do.
@@ -133,6 +134,10 @@ func (b *Batcher[In, Out]) abandon(c *call[In, Out]) (queued bool) {
 // dispatchLocked starts a request if one is due.
 func (b *Batcher[In, Out]) dispatchLocked() {
 	if len(b.queue) == 0 || b.collecting || b.inFlight == b.limits.InFlight {
+		return
+	}
+	if !b.pausedUntil.IsZero() && time.Now().Before(b.pausedUntil) {
+		b.dispatchAfterLocked(time.Until(b.pausedUntil))
 		return
 	}
 	if b.inFlight > 0 && len(b.queue) < b.limits.Size {

@@ -1,6 +1,9 @@
 package batch
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
 // Queue gathers items as a [Batcher] does, for a function that hands out the results itself.
 type Queue[T any] struct{ batcher *Batcher[T, struct{}] }
@@ -17,4 +20,13 @@ func NewQueue[T any](limits Limits, run func([]T)) *Queue[T] {
 func (q *Queue[T]) Add(item T) (withdraw func() bool) {
 	c := q.batcher.enqueue(context.Background(), item)
 	return func() bool { return q.batcher.abandon(c) }
+}
+
+// Pause lets no batch begin for d.
+func (q *Queue[T]) Pause(d time.Duration) {
+	if d > 0 {
+		q.batcher.mu.Lock()
+		defer q.batcher.mu.Unlock()
+		q.batcher.pausedUntil = time.Now().Add(d)
+	}
 }

@@ -13,9 +13,12 @@ import (
 // passes it to the handler again at once.
 var ErrAgain = errors.New("another message of the batch has failed")
 
+// ErrWrongLength is wrapped by the result of WrongLength.
+var ErrWrongLength = errors.New("one for each message")
+
 // WrongLength returns the error for results that don't fit their batch.
 func WrongLength(results, messages int) error {
-	return fmt.Errorf("idem: BatchErrors has %d results, must have %d: one for each message", results, messages)
+	return fmt.Errorf("idem: BatchErrors has %d results, must have %d: %w", results, messages, ErrWrongLength)
 }
 
 // Results is an idem.BatchErrors.

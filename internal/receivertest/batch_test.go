@@ -188,7 +188,7 @@ func TestAPanicOfABatchIsLoggedWithItsStack(t *testing.T) {
 	})
 }
 
-func TestATransientErrorHoldsForTheBatchAndRetriesRunAlone(t *testing.T) {
+func TestAfterATransientErrorMessagesRejoinBatchesAndRunAloneEachTenthTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newBatchScene(5, BatchOptions{Size: 4}, func(_ context.Context, ids []string) error {
 			if len(ids) > 1 {
@@ -198,7 +198,7 @@ func TestATransientErrorHoldsForTheBatchAndRetriesRunAlone(t *testing.T) {
 		})
 		s.Backoff = func(int) time.Duration { return time.Second } // so that all come back together
 		s.consume(t.Context(), t, 5)
-		require.Equal(t, []int{1, 4, 1, 1, 1, 1}, s.sizes())
+		require.Equal(t, slices.Concat([]int{1}, slices.Repeat([]int{4}, 10), []int{1, 1, 1, 1}), s.sizes())
 		require.Len(t, s.settledAs(Ack), 5)
 	})
 }
@@ -308,14 +308,15 @@ func TestOnlyTheMessagesThatHangAreRejected(t *testing.T) {
 
 func TestAMessageThatHasWaitedUsesNoAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newBatchScene(2, BatchOptions{Size: 1, Concurrency: 1}, func(ctx context.Context, _ []string) error {
+		s := newBatchScene(3, BatchOptions{Size: 1, Concurrency: 1}, func(ctx context.Context, _ []string) error {
 			time.Sleep(6 * time.Second)
 			return ctx.Err()
 		})
 		s.Timeout = 10 * time.Second
-		s.consume(t.Context(), t, 2)
-		require.Len(t, s.settledAs(Ack), 2)
-		require.Contains(t, s.log.String(), "has waited too long")
+		s.consume(t.Context(), t, 3)
+		require.Len(t, s.settledAs(Ack), 3)
+		require.Len(t, s.calls, 3, "the second has waited for 6 seconds, and has the whole Timeout")
+		require.Contains(t, s.log.String(), "has waited too long", "the third")
 	})
 }
 
