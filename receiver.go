@@ -136,7 +136,7 @@ func (r *Receiver[D]) Receive(ctx context.Context, d D) error {
 		r.checkAttempts(ctx)
 	}
 	handlerCtx := ctx
-	if r.Timeout > 0 {
+	if _, hasDeadline := ctx.Deadline(); hasDeadline || r.Timeout > 0 {
 		limit := ctx
 		handlerCtx = context.WithValue(ctx, overtime.LimitKey{}, &limit)
 	}

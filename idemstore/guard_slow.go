@@ -39,6 +39,6 @@ func (s *slowCall) hasSucceeded() bool {
 		return false
 	}
 	err := <-s.result
-	s.result = nil
+	s.result <- err // await reports a failure, or the store would count as slow forever
 	return err == nil
 }

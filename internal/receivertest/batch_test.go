@@ -320,6 +320,46 @@ func TestAMessageThatHasWaitedUsesNoAttempt(t *testing.T) {
 	})
 }
 
+func TestTheTimeAddedForAWaitEndsWithTheDeliveryOrItsConsumer(t *testing.T) {
+	const end = 12 * time.Second // past the Timeout, and within the time added
+	for name, receive := range map[string]func(context.Context, *testing.T, *batchScene){
+		"a loss": func(ctx context.Context, t *testing.T, s *batchScene) {
+			time.AfterFunc(end, s.deliveries[1].lose)
+			s.consume(ctx, t, 2)
+		},
+		"Drain": func(ctx context.Context, t *testing.T, s *batchScene) {
+			ctx, cancel := context.WithTimeout(ctx, end-s.Drain)
+			defer cancel()
+			s.consume(ctx, t, 2)
+		},
+		"the deadline of Receive": func(ctx context.Context, _ *testing.T, s *batchScene) {
+			ctx, cancel := context.WithTimeout(ctx, end)
+			defer cancel()
+			s.Timeout = 0
+			go func() { _ = s.Receive(ctx, s.deliveries[0]) }()
+			synctest.Wait()
+			_ = s.Receive(ctx, s.deliveries[1])
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			s := newBatchScene(2, BatchOptions{Size: 1, Concurrency: 1}, func(ctx context.Context, ids []string) error {
+				if ids[0] == "0" {
+					time.Sleep(8 * time.Second)
+					return nil
+				}
+				<-ctx.Done()
+				return ctx.Err()
+			})
+			s.Timeout, s.Drain = 10*time.Second, 5*time.Second
+			receive(t.Context(), t, s)
+			require.InDelta(t, end, time.Since(began), float64(110*time.Millisecond), name)
+			require.Len(t, s.calls, 2, name)
+			require.Empty(t, s.settledAs(Reject), name)
+		})
+	}
+}
+
 // gather passes messages to a Handle while its first call is running. Each result tells when it came.
 func gather(s *batchScene, contexts ...context.Context) (results []error, after []time.Duration) {
 	results, after = make([]error, len(contexts)), make([]time.Duration, len(contexts))
