@@ -140,16 +140,19 @@ type batcher[D Delivery] struct {
 	batchOutage, retryOutage outage
 }
 
-// outage counts the calls in a row that have failed with a Transient error.
+// outage counts the calls that have failed with a Transient error since a message last succeeded.
 type outage struct{ calls atomic.Int64 }
 
 // pause returns how long to wait before the next call. In an outage calls fail quickly, and would
 // follow each other too fast for batches to fill.
-func (o *outage) pause(transient bool) time.Duration {
-	if !transient {
+func (o *outage) pause(results []error) time.Duration {
+	switch {
+	case slices.Contains(results, nil):
 		o.calls.Store(0)
-	} else if n := o.calls.Add(1); n > 1 {
-		return backoff.Exponential(int(n), firstBatchPause, maxBatchPause)
+	case slices.ContainsFunc(results, IsTransient):
+		if n := o.calls.Add(1); n > 1 {
+			return backoff.Exponential(int(n), firstBatchPause, maxBatchPause)
+		}
 	}
 	return 0
 }
@@ -263,12 +266,11 @@ type batchCalls[D Delivery] struct {
 	mixLogged          atomic.Bool
 }
 
-// run gives each member its result as soon as that is known. It reports whether the first call has
-// given each a Transient error.
-func (c *batchCalls[D]) run(members []*member[D]) (transient bool) {
+// run gives each member its result as soon as that is known. It returns the results of all its calls.
+func (c *batchCalls[D]) run(members []*member[D]) []error {
 	members = callable(members)
 	if len(members) == 0 {
-		return false
+		return nil
 	}
 	ended, err := c.call(members)
 	results, split := resultsOf(err, len(members), ended)
@@ -286,13 +288,10 @@ func (c *batchCalls[D]) run(members []*member[D]) (transient bool) {
 		}
 	}
 	if !split {
-		c.run(again)
-		return !slices.ContainsFunc(results, func(err error) bool { return !IsTransient(err) })
+		return append(slices.Clip(results), c.run(again)...)
 	}
 	c.log(members[0].ctx, throttled(&c.splitLog, slog.LevelInfo), "idem: a batch failed, and is split", "messages", len(members), "error", err)
-	c.run(again[:len(again)/2])
-	c.run(again[len(again)/2:])
-	return false
+	return slices.Concat(c.run(again[:len(again)/2]), c.run(again[len(again)/2:]))
 }
 
 // callable returns the members that may be part of a call, and gives the others their results.

@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"context"
+	"slices"
 
 	"github.com/idem-go/idem"
 )
@@ -15,18 +16,33 @@ func (r *run) checkMayJoin(size int) {
 		d.fail(runIsAllowed, "%v is lost or settled", d)
 	case size > d.Batch.Size:
 		d.fail(limitsHold, "a batch has %d messages", size)
-	case size > 1 && len(d.runs) > 1:
+	case size > 1 && d.mustRunAlone():
 		d.fail(limitsHold, "the retry of %v isn't alone", d)
-	case d.Timeout > 0 && d.past(r.start+d.Timeout/2):
-		d.fail(contextEnds, "%v has less than half of its time left", d)
+	case d.Timeout > 0 && d.past(r.start+d.Timeout):
+		d.fail(contextEnds, "%v has waited for longer than its Timeout", d)
 	}
 }
 
-// checkBatchContext checks that ctx ends with the first of the runs' own, and returns when it may end.
-func checkBatchContext(ctx context.Context, runs []*run) moment {
-	earliest, due := never, never
+// mustRunAlone reports whether the latest earlier run that had a call met a timeout, or a failure
+// that wasn't Transient.
+func (d *delivery) mustRunAlone() bool {
+	for _, r := range slices.Backward(d.runs[:len(d.runs)-1]) {
+		if r.step != nil {
+			return r.timedOut || r.result != failsTransiently
+		}
+	}
+	return false
+}
+
+// checkBatchContext checks that a call that began at the given moment has the whole Timeout, unless
+// one of its runs is cancelled. It returns when ctx may end.
+func checkBatchContext(ctx context.Context, runs []*run, began moment) moment {
+	first, earliest, due := never, never, never
 	for _, r := range runs {
-		e, d := r.contextBounds()
+		first = min(first, r.start)
+	}
+	for _, r := range runs {
+		e, d := r.delivery.contextBounds(first, began-first)
 		earliest, due = min(earliest, e), min(due, d)
 	}
 	runs[0].delivery.checkContextBounds(ctx, earliest, due)

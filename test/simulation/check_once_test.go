@@ -41,8 +41,12 @@ func (r *run) checkOnce() {
 
 // mayRepeat has the cases of "When a message can still run twice" in docs/replicas.md.
 func (r *run) mayRepeat(earlier *run) bool {
+	asked := r.delivery.arrivedAt // time in the Receiver doesn't count, unless a wrapper hides the guard
+	if r.delivery.Wrapped {
+		asked = r.start
+	}
 	switch p := r.delivery.process; {
-	case p == earlier.delivery.process && !p.reached(earlier.end+memoryWindow):
+	case p == earlier.delivery.process && asked < earlier.end+memoryWindow:
 		return false
 	case p.Guard == memoryGuard:
 		return true
@@ -90,8 +94,8 @@ func (d *delivery) checkClaimSettled() {
 
 // checkCleanExit is for a process that has settled all deliveries, and closed its guard.
 func (p *process) checkCleanExit() {
-	if p.guard != nil && p.guard.Stats().InFlight > 0 {
-		p.fail(nothingLeft, "%v exits with %+v", p, p.guard.Stats())
+	if p.guard != nil && p.stats().InFlight > 0 {
+		p.fail(nothingLeft, "%v exits with %+v", p, p.stats())
 	}
 	if !p.Guard.shared() {
 		return

@@ -61,13 +61,13 @@ func (d *delivery) checkKill() {
 }
 
 // checkQuarantineResult checks that a message that has only waited uses up no attempt. Neither does
-// one whose overtime is cut short by the loss of its delivery.
+// one whose overtime is cut short.
 func (r *run) checkQuarantineResult(err error) {
 	d := r.delivery
 	switch transient := idem.IsTransient(err); {
 	case r.provisional == failsTransiently && !transient:
 		d.fail(rejectionEarned, "%v has waited, and returns %v", d, err)
-	case r.provisional == fails && transient && r.overtime > 0 && d.reached(max(d.lostAt, r.start+d.Timeout)):
+	case r.provisional == fails && transient && r.overtime > 0 && d.reached(d.overtimeCutAt(r.start)):
 		r.provisional = failsTransiently
 	case r.provisional == fails && transient:
 		d.fail(resultHeeded, "the failure of %v doesn't count", d)

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -67,32 +68,26 @@ func (r *run) counts() bool {
 	return (r.result.isFailure() || r.result == asksReject) && r.end <= min(r.delivery.stoppedAt, r.delivery.revokedAt)
 }
 
-// timeoutBounds returns when a context with a Timeout may end, and when it must, if it is otherwise
-// cancelled at the given moment. Quarantine adds the time that it has taken; in that overtime it
-// heeds only the loss of the delivery.
-func (r *run) timeoutBounds(cancelled moment) (earliest, due moment) {
-	const minOvertime, lossPollInterval = time.Millisecond, 100 * time.Millisecond
-	d := r.delivery
-	deadline := r.start + d.Timeout
-	if r.overtime < minOvertime || cancelled < deadline {
+// contextBounds returns when the context of a run may end, and when it must. Batch and Quarantine add
+// the time that it has waited for them. That overtime also ends with the loss of the delivery.
+func (d *delivery) contextBounds(start moment, overtime time.Duration) (earliest, due moment) {
+	const minOvertime, pollInterval = time.Millisecond, 100 * time.Millisecond
+	cancelled, deadline := d.cancelledAt(), start+cmp.Or(d.Timeout, never)
+	if overtime < minOvertime || cancelled < deadline {
 		return min(cancelled, deadline), min(cancelled, deadline)
 	}
-	lost := max(d.lostAt, deadline)
-	return min(deadline+r.overtime, lost, cancelled), min(deadline+r.overtime, lost+lossPollInterval)
+	cut := d.overtimeCutAt(start)
+	return min(deadline+overtime, cut), min(deadline+overtime, cut+pollInterval)
 }
 
-// contextBounds returns when the context of r may end, and when it must.
-func (r *run) contextBounds() (earliest, due moment) {
-	d := r.delivery
-	cancelled := min(d.revokedAt, d.stoppedAt+d.drain())
-	if d.Timeout > 0 {
-		return r.timeoutBounds(cancelled)
-	}
-	return cancelled, cancelled
+func (d *delivery) cancelledAt() moment { return min(d.revokedAt, d.stoppedAt+d.drain()) }
+
+func (d *delivery) overtimeCutAt(start moment) moment {
+	return max(min(d.lostAt, d.cancelledAt()), start+cmp.Or(d.Timeout, never))
 }
 
 func (r *run) checkContext(ctx context.Context) {
-	earliest, due := r.contextBounds()
+	earliest, due := r.delivery.contextBounds(r.start, r.overtime)
 	r.delivery.checkContextBounds(ctx, earliest, due)
 }
 

@@ -60,7 +60,7 @@ func (p *process) checkStats() {
 	if p.guard == nil {
 		return
 	}
-	s := p.guard.Stats()
+	s := p.stats()
 	running := count(p.running, func(r *run) bool { return r.delivery.job.hasID() })
 	if s.InFlight < running || s.InFlight > len(p.held) {
 		p.fail(statsTrue, "%v holds %d deliveries and runs %d, but reports %+v", p, len(p.held), running, s)
@@ -72,6 +72,12 @@ func (p *process) checkStats() {
 	if p.reportsStoreDown() && p.replica.storeLink.healthyFor(2*guardRecovery) {
 		p.fail(statsTrue, "%v reports that the store is down", p)
 	}
+}
+
+// stats gives up the lock, since the guard may log.
+func (p *process) stats() (s idem.Stats) {
+	p.unlocked(func() { s = p.guard.Stats() })
+	return s
 }
 
 func (p *process) reportsStoreDown() bool {

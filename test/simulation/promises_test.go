@@ -32,6 +32,13 @@ const (
 	nothingLeft promise = "no claim, lease or goroutine is left"
 )
 
+// Recovery.
+const (
+	speedReturns   promise = "after a fault, throughput comes back"
+	loadBounded    promise = "a fault multiplies calls by a small factor at most"
+	slowIsHarmless promise = "slowness and waiting reject no good message, and repeat none"
+)
+
 // Truth.
 const (
 	statusTrue promise = "Status is true"

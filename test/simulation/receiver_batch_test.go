@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -11,10 +12,11 @@ import (
 // batchedRun is the part of a run that only Batch has. There a run is a call of the Receiver's Handle,
 // during which the user's handler may get the message several times, or not at all.
 type batchedRun struct {
-	step    *step  // drawn at the first call, so that a split finds the same poison
-	own     result // what a call has made the message's own result; empty until then
-	excused bool   // that call may have been ended by another message's context
-	inCall  bool
+	step     *step  // drawn at the first call, so that a split finds the same poison
+	own      result // what a call has made the message's own result; empty until then
+	excused  bool   // that call may have been ended by another message's context, or its overtime cut
+	timedOut bool   // its latest call
+	inCall   bool
 }
 
 func (s *settings) drawBatches(d dice) {
@@ -54,16 +56,17 @@ func (p *process) handleBatch(ctx context.Context, batch []adaptedDelivery) erro
 	if p.dead {
 		return nil
 	}
-	runs := p.beginCall(batch)
+	runs, began := p.beginCall(batch), p.now()
 	defer func() {
 		for _, r := range runs {
 			r.inCall = false
 		}
 	}()
 	interrupted := p.workOn(ctx, runs) != nil || p.dead
-	earliestEnd := checkBatchContext(ctx, runs)
+	earliestEnd := checkBatchContext(ctx, runs, began)
 	results := make([]result, len(runs))
 	for i, r := range runs {
+		r.timedOut = errors.Is(ctx.Err(), context.DeadlineExceeded)
 		if results[i] = r.step.result; interrupted {
 			results[i] = fails
 		}
@@ -75,8 +78,9 @@ func (p *process) handleBatch(ctx context.Context, batch []adaptedDelivery) erro
 	for i, r := range runs {
 		r.own = r.delivery.takeEffect(results[i]) // which takes time if it calls the broker
 	}
-	if len(runs) == 1 {
-		return runs[0].own.signal()
+	if r := runs[0]; len(runs) == 1 {
+		r.excused = began > r.start && p.reached(r.delivery.overtimeCutAt(r.start))
+		return r.own.signal()
 	}
 	errs := make(idem.BatchErrors, len(runs))
 	for i, r := range runs {

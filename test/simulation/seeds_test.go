@@ -18,10 +18,13 @@ import (
 
 func TestReceiver(t *testing.T) { receiverSimulation.runRange(t) }
 
+func TestRecovery(t *testing.T) { recoverySimulation.runRange(t) }
+
 func TestRelay(t *testing.T) { relaySimulation.runRange(t) }
 
 var (
 	receiverSimulation = simulation{test: "TestReceiver", fixedSeeds: 3000, play: playReceivers}
+	recoverySimulation = simulation{test: "TestRecovery", fixedSeeds: 600, play: playRecovery}
 	relaySimulation    = simulation{test: "TestRelay", fixedSeeds: 500, play: playRelays}
 )
 

@@ -19,7 +19,8 @@ func TestSimulationSoak(t *testing.T) {
 	}
 	first := rand.Uint64N(1e15)
 	fmt.Println("the first seed is", first) // a crash would lose a line of t.Log
-	receiverSimulation.runFor(t, first, lasts*3/4)
+	receiverSimulation.runFor(t, first, lasts/2)
+	recoverySimulation.runFor(t, first, lasts/4)
 	relaySimulation.runFor(t, first, lasts/4)
 }
 

@@ -1,0 +1,277 @@
+package simulation
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemtest"
+)
+
+// service consumes a feed, and calls an API for each message or batch. With a shared guard, a second
+// replica gets duplicates of some messages as they begin to run.
+type service struct {
+	actor
+	load
+	tally
+	dice     dice
+	store    *idemstore.Memory
+	db       *idemtest.DB
+	troubled bool
+
+	queue     []*order // of the first replica
+	customers int
+	mirrored  chan *order // to the second replica; may be nil
+	quotaFree moment      // when all calls so far are paid for
+
+	cancel   context.CancelFunc
+	replicas sync.WaitGroup
+}
+
+// order is a good message.
+type order struct {
+	id, customer string
+	suspect      bool
+	mirror       bool // the second replica has yet to get it
+	doneAt       moment
+	doneBy       string // empty until then
+}
+
+// parcel is a delivery of an order.
+type parcel struct {
+	*idem.AutoAck[*order]
+	service *service
+	replica string
+	arrived moment
+}
+
+func (s *service) newParcel(o *order, replica string) *parcel {
+	return &parcel{idem.NewAutoAck(o, func(o *order) idem.Identity { return idem.IDAt(o.id, queueName) }), s, replica, s.now()}
+}
+
+func (p *parcel) Redelivered() bool { return p.service.Redelivered || p.Msg().suspect }
+
+func (p *parcel) Reject(ctx context.Context, cause error) error {
+	p.service.mu.Lock()
+	defer p.service.mu.Unlock()
+	p.service.fail(slowIsHarmless, "%s is rejected: %v", p.Msg().id, cause)
+	return p.AutoAck.Reject(ctx, cause)
+}
+
+func startService(w *world, l load) *service {
+	s := &service{actor: actor{world: w, name: "the service"}, load: l, dice: w.diceFor("calls"), store: idemstore.NewMemory(), db: idemtest.NewDB()}
+	var ctx context.Context
+	ctx, s.cancel = context.WithCancel(context.Background())
+	if l.Guard.shared() {
+		s.mirrored = make(chan *order, l.Workers)
+		s.startReplica(ctx, func(ctx context.Context) (*parcel, error) {
+			select {
+			case o := <-s.mirrored:
+				return s.newParcel(o, "B"), nil
+			case <-ctx.Done():
+				return nil, ctx.Err()
+			}
+		})
+	}
+	s.startReplica(ctx, s.next)
+	return s
+}
+
+func (s *service) stop() {
+	s.cancel()
+	s.unlocked(s.replicas.Wait)
+}
+
+func (s *service) startReplica(ctx context.Context, next func(context.Context) (*parcel, error)) {
+	store := &pooledStore{s.store, s, make(chan struct{}, s.Pool)}
+	r := &idem.Receiver[*parcel]{MaxAttempts: 5, MaxUnsettled: s.MaxUnsettled, Timeout: s.Timeout, Logger: s.logger()}
+	switch {
+	case s.Inbox:
+		r.Handle = idemstore.BatchInbox(s.db, guardName, s.handle, s.Batch)
+	case s.Batch.Size > 0:
+		r.Handle = idem.Batch(s.handle, s.Batch)
+	default:
+		r.Handle = func(ctx context.Context, p *parcel) error { return s.handle(ctx, []*parcel{p}) }
+	}
+	if s.Quarantine {
+		r.Handle = idemstore.Quarantine(store, guardName, r.Handle, idemstore.WithQuarantineLogger(s.logger()))
+	}
+	if s.Grouped {
+		r.Group = func(p *parcel) string { return p.Msg().customer }
+	}
+	if s.LongestBackoff > 0 {
+		r.Backoff = func(attempt int) time.Duration { return s.LongestBackoff >> max(0, 5-attempt) }
+	}
+	var err error
+	shared := []idemstore.Option{idemstore.WithLease(s.Lease), idemstore.WithWindow(s.Window), idemstore.WithLogger(s.logger())}
+	switch s.Guard {
+	case noGuard:
+	case memoryGuard:
+		r.Guard, err = idem.NewGenerational(idem.WithWindow(s.Window))
+	case failOpen:
+		r.Guard, err = idemstore.NewGuard(store, guardName, shared...)
+	case failClosed:
+		r.Guard, err = idemstore.NewGuard(store, guardName, append(shared, idemstore.FailClosed())...)
+	}
+	s.replicas.Go(func() {
+		if err != nil || r.Consume(ctx, s.Workers, next) != nil {
+			panic("a replica has invalid settings")
+		}
+	})
+}
+
+func (s *service) next(ctx context.Context) (*parcel, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.queue) == 0 {
+		if err := s.sleep(ctx, time.Duration(s.customers)*s.Interval-s.now()); err != nil {
+			return nil, err
+		}
+		s.customers++
+		customer := strconv.Itoa(s.customers)
+		paid := &order{id: "paid" + customer, customer: customer, mirror: s.customers%3 == 0}
+		if s.queue = append(s.queue, paid, &order{id: "shipped" + customer, customer: customer}); s.Duplicates {
+			s.queue = append(s.queue, paid)
+		}
+	}
+	o := s.queue[0]
+	s.queue = s.queue[1:]
+	return s.newParcel(o, "A"), nil
+}
+
+func (s *service) beginTrouble() {
+	s.note("FAULT: %s", s.Trouble)
+	if s.troubled = true; s.Trouble != slowSuspects {
+		return
+	}
+	for i := range s.Failing { // each has the mark of a process that died a minute ago
+		o := &order{id: "suspect" + strconv.Itoa(i), suspect: true}
+		mark := idemstore.Claim{ID: idemstore.NewID("quarantine", guardName, o.id, queueName, "0"), Token: idemstore.NewToken()}
+		_, _ = s.store.Claim(context.Background(), mark, 24*time.Hour-time.Minute)
+		s.queue = append(s.queue, o)
+	}
+}
+
+func (s *service) has(t trouble) bool { return s.troubled && s.Trouble == t }
+
+// slowTime returns how long a slow call takes.
+func (s *service) slowTime() time.Duration { return s.Slow - s.dice.within(s.Slow/4) }
+
+// handle is the user's handler.
+func (s *service) handle(ctx context.Context, batch []*parcel) error {
+	if err := s.callAPI(ctx, batch); err != nil {
+		return err
+	}
+	idemtest.AfterCommit(ctx, func(context.Context) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for _, p := range batch {
+			p.finish()
+		}
+	})
+	return nil
+}
+
+func (s *service) callAPI(ctx context.Context, batch []*parcel) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.calls++
+	for _, p := range batch {
+		if o := p.Msg(); o.mirror && len(s.mirrored) < cap(s.mirrored) {
+			o.mirror = false
+			s.mirrored <- o
+		}
+	}
+	switch {
+	case s.has(slowSuspects) && slices.ContainsFunc(batch, func(p *parcel) bool { return p.Msg().suspect }):
+		return idem.Transient(s.sleep(ctx, never))
+	case s.has(refusals) && s.dice.percent(s.Failing), !s.takeQuota():
+		s.note("a call of %d is refused", len(batch))
+		_ = s.sleep(ctx, s.CallTime/20)
+		return idem.Transient(errHandler)
+	case s.has(slowCalls):
+		return s.sleep(ctx, s.slowTime())
+	}
+	return s.sleep(ctx, s.CallTime)
+}
+
+// takeQuota is a token bucket, which holds the calls of one CallTime.
+func (s *service) takeQuota() bool {
+	concurrency := s.Workers / max(1, s.Batch.Size)
+	if s.Quota && s.quotaFree > s.now()+s.CallTime {
+		return false
+	}
+	s.quotaFree = max(s.quotaFree, s.now()) + s.CallTime*4/5/time.Duration(concurrency)
+	return true
+}
+
+// finish checks that the order is done once. The guard may have forgotten it if the duplicate comes
+// from the broker too late, or if only the store has known of it.
+func (p *parcel) finish() {
+	s, o := p.service, p.Msg()
+	switch {
+	case o.doneBy == "":
+		s.done++
+	case !s.Inbox && p.arrived >= o.doneAt+s.Window/2:
+	case !s.Inbox && p.replica != o.doneBy && s.reached(o.doneAt+s.Window):
+	default:
+		s.fail(slowIsHarmless, "%s repeats %s, which %s did at %.3fs", p.replica, o.id, o.doneBy, o.doneAt.Seconds())
+	}
+	o.doneAt, o.doneBy = s.now(), p.replica
+}
+
+// pooledStore is a replica's client of the store. A call that gives up at its deadline has no effect.
+type pooledStore struct {
+	idemstore.Store
+	service *service
+	pool    chan struct{}
+}
+
+func (p *pooledStore) wait(ctx context.Context, completes bool) error {
+	select {
+	case p.pool <- struct{}{}:
+		defer func() { <-p.pool }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	s := p.service
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.storeCalls++
+	if s.has(slowStore) || completes && s.has(slowCompletions) {
+		return s.sleep(ctx, s.slowTime())
+	}
+	return s.sleep(ctx, s.StoreTime)
+}
+
+func (p *pooledStore) Claim(ctx context.Context, c idemstore.Claim, lease time.Duration) (bool, error) {
+	if err := p.wait(ctx, false); err != nil {
+		return false, err
+	}
+	return p.Store.Claim(ctx, c, lease)
+}
+
+func (p *pooledStore) Lookup(ctx context.Context, id idemstore.ID) (idemstore.Record, bool, error) {
+	if err := p.wait(ctx, false); err != nil {
+		return idemstore.Record{}, false, err
+	}
+	return p.Store.Lookup(ctx, id)
+}
+
+func (p *pooledStore) Complete(ctx context.Context, c idemstore.Claim, result []byte, keep time.Duration) error {
+	if err := p.wait(ctx, true); err != nil {
+		return err
+	}
+	return p.Store.Complete(ctx, c, result, keep)
+}
+
+func (p *pooledStore) Release(ctx context.Context, c idemstore.Claim) error {
+	if err := p.wait(ctx, false); err != nil {
+		return err
+	}
+	return p.Store.Release(ctx, c)
+}

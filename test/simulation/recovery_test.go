@@ -1,0 +1,197 @@
+package simulation
+
+import (
+	"cmp"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
+)
+
+// load are the settings of a service. The fields are exported so that fmt prints durations as such.
+type load struct {
+	Guard             guardKind
+	Lease, Window     time.Duration
+	Batch             idem.BatchOptions // without a Size, there are no batches
+	Inbox, Quarantine bool
+	Workers           int
+	MaxUnsettled      int
+	Timeout           time.Duration
+	LongestBackoff    time.Duration // 0 is the default backoff
+
+	Interval    time.Duration // between customers, each with two messages; 0 is an endless backlog
+	Duplicates  bool          // of each customer's first message, after its second
+	Grouped     bool          // by customer
+	Redelivered bool          // each message says so, as on Kafka
+
+	CallTime  time.Duration // of the API that the handler calls
+	Quota     bool          // healthy calls of all workers or batches use four fifths of it
+	Pool      int           // connections to the store, for each replica
+	StoreTime time.Duration
+
+	Trouble      trouble
+	Lasts, Slow  time.Duration // Slow is the most that a slow call takes
+	Failing      int           // in percent of the calls, or the number of suspects
+	RecoveryTime time.Duration // 0 is twice the longest backoff
+}
+
+type trouble string
+
+const (
+	refusals        trouble = "the API refuses calls"
+	slowCalls       trouble = "the API is slow"
+	slowStore       trouble = "the store is slow"
+	slowCompletions trouble = "completions are slow"
+	slowSuspects    trouble = "suspects wait for a dead endpoint"
+)
+
+// drawLoad scales the manual's service down to a few hundred messages, at up to half of its capacity.
+func drawLoad(d dice) load {
+	l := load{
+		Guard: oneOf(d, noGuard, memoryGuard, failOpen, failClosed), Lease: oneOf(d, 4*time.Second, 6*time.Second), Window: 10 * time.Second,
+		Quarantine: d.percent(30), Workers: oneOf(d, 2, 4), Timeout: 3 * time.Second, LongestBackoff: 4 * time.Second,
+		Grouped: d.percent(50), Redelivered: d.percent(50),
+		CallTime: time.Second, Quota: d.percent(70), Pool: oneOf(d, 2, 4), StoreTime: oneOf(d, 0, 5*time.Millisecond),
+		Lasts: d.span(2*time.Second, 25*time.Second), Failing: oneOf(d, 5, 30, 100, 100),
+	}
+	if d.percent(60) {
+		l.Batch, l.Inbox = idem.BatchOptions{Size: oneOf(d, 4, 6), Concurrency: oneOf(d, 1, 1, 2)}, d.percent(30)
+		l.Workers = l.Batch.Size * l.Batch.Concurrency
+	}
+	l.Duplicates = l.Guard != noGuard || l.Inbox
+	l.Interval = time.Duration(oneOf(d, 4, 6)) * l.CallTime / time.Duration(l.Workers)
+
+	troubles := []trouble{refusals, refusals, slowCalls}
+	if l.Guard.shared() {
+		troubles = append(troubles, slowStore, slowCompletions)
+	}
+	if l.Quarantine {
+		troubles = append(troubles, slowStore, slowSuspects)
+	}
+	switch l.Trouble = oneOf(d, troubles...); l.Trouble {
+	case refusals:
+	case slowCalls:
+		l.Slow = l.Timeout * 9 / 10
+	case slowStore: // a call that waits for those of all workers is still in time
+		l.Slow = 200 * time.Millisecond * time.Duration(l.Pool) / time.Duration(max(l.Workers, l.Pool))
+	case slowCompletions: // all else is quick, so they leave connections for it
+		l.Slow, l.Pool = l.Lease/5, 100
+	case slowSuspects:
+		l.Failing = 1 + d.IntN(3)
+	}
+	return l
+}
+
+// playRecovery is the plot of each seed: a steady feed, one trouble, and the time to recover from it.
+func playRecovery(w *world) {
+	const mostCalls = 5 // as a factor
+	l := drawLoad(w.diceFor("load"))
+	r := l.play(w)
+	switch fed := 2 / l.Interval.Seconds(); {
+	case r.after.done < 0.8*fed:
+		w.fail(speedReturns, "%.1f messages a second are fed, and %.1f done", fed, r.after.done)
+	case r.overall.calls > mostCalls*r.before.calls, r.overall.storeCalls > mostCalls*max(r.before.storeCalls, fed):
+		w.fail(loadBounded, "the rates were %+v, and then %+v", r.before, r.overall)
+	}
+}
+
+// tally counts messages that are done, and calls. It also holds such counts for each second.
+type tally struct{ done, calls, storeCalls float64 }
+
+// rates are from before the trouble, its second half, after the recovery, and all the time since its start.
+type rates struct{ before, during, after, overall tally }
+
+func (l load) play(w *world) (r rates) {
+	const warmUp, sample = 3 * time.Second, 15 * time.Second
+	w.note("%+v", l)
+	s := startService(w, l)
+	defer s.stop()
+	measure := func(d time.Duration) tally {
+		from := s.tally
+		w.pause(d)
+		return s.tally.since(from, d)
+	}
+	w.pause(warmUp)
+	r.before = measure(sample / 2)
+
+	from, start := s.tally, w.now()
+	s.beginTrouble()
+	w.pause(l.Lasts / 2)
+	r.during = measure(l.Lasts / 2)
+	s.troubled = false
+	w.note("the trouble is over")
+	w.pause(cmp.Or(l.RecoveryTime, 2*cmp.Or(l.LongestBackoff, 30*time.Second)))
+	r.after = measure(sample)
+	r.overall = s.tally.since(from, w.now()-start)
+	return r
+}
+
+func (t tally) since(from tally, d time.Duration) tally {
+	return tally{(t.done - from.done) / d.Seconds(), (t.calls - from.calls) / d.Seconds(), (t.storeCalls - from.storeCalls) / d.Seconds()}
+}
+
+// manual returns the settings of docs/batches.md, with a backlog. Only the slow tier has their full size.
+func manual(t trouble, lasts time.Duration) load {
+	size := testkit.ByTier(10, 10, 100)
+	return load{
+		Guard: noGuard, Lease: 15 * time.Second, Window: time.Hour, Timeout: 10 * time.Second,
+		Batch: idem.BatchOptions{Size: size, Concurrency: 4}, Workers: 4 * size, MaxUnsettled: 10 * size,
+		CallTime: 500 * time.Millisecond, Pool: 100, Trouble: t, Lasts: lasts, RecoveryTime: time.Second,
+	}
+}
+
+// run plays a fixed world, which must keep all promises.
+func (l load) run(t *testing.T) (r rates) {
+	t.Helper()
+	if w := (simulation{test: t.Name(), play: func(w *world) { r = l.play(w) }}).runSeed(t, 1); w.broken != "" {
+		t.Errorf("%q is broken:\n%s", w.broken, w.history)
+	}
+	t.Logf("%+v", r)
+	return r
+}
+
+func TestBatchesComeBackAfterAnOutageOfAnAPIWithAQuota(t *testing.T) {
+	l := manual(refusals, 2*time.Second)
+	l.Quota, l.Failing, l.RecoveryTime = true, 100, 2*time.Minute
+	r := l.run(t)
+	assert.GreaterOrEqual(t, r.after.done/r.before.done, 0.9)
+}
+
+func TestAFewTransientCallsCostLittleSpeed(t *testing.T) {
+	l := manual(refusals, testkit.ByTier(time.Minute, time.Minute, 10*time.Minute))
+	l.Failing = 5
+	l.Batch.Size = max(l.Batch.Size, 30) // retries of smaller batches would be too few to matter
+	l.Workers, l.MaxUnsettled = 4*l.Batch.Size, 10*l.Batch.Size
+	r := l.run(t)
+	assert.GreaterOrEqual(t, r.during.done/r.before.done, 0.8)
+}
+
+func TestSlowSuspectsLeaveOtherMessagesMostOfTheTime(t *testing.T) {
+	batched := manual(slowSuspects, 20*time.Minute)
+	batched.Quarantine, batched.Failing, batched.CallTime = true, 8, testkit.ByTier(1500*time.Millisecond, 1500*time.Millisecond, batched.CallTime)
+	plain := batched
+	plain.Batch, plain.Workers = idem.BatchOptions{}, 10
+	for name, l := range map[string]load{"plain": plain, "around Batch": batched} {
+		t.Run(name, func(t *testing.T) {
+			r := l.run(t)
+			assert.GreaterOrEqual(t, r.during.done/r.before.done, 0.75)
+		})
+	}
+}
+
+func TestSlowCompletionsRepeatNoMessage(t *testing.T) {
+	for _, slow := range []time.Duration{time.Second, 3 * time.Second} {
+		l := manual(slowCompletions, time.Minute)
+		l.Guard, l.Duplicates, l.Slow, l.Batch, l.Workers = failClosed, true, slow, idem.BatchOptions{}, 10
+		assert.Positive(t, l.run(t).during.done)
+	}
+}
+
+func TestSlowCallsOfABatchRejectNoMessage(t *testing.T) {
+	l := manual(slowCalls, 10*time.Minute)
+	l.Slow, l.Interval = 8*time.Second, 100*time.Millisecond
+	assert.Positive(t, l.run(t).during.done)
+}
