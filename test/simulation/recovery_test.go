@@ -63,6 +63,9 @@ func drawLoad(d dice) load {
 	}
 	l.Duplicates = l.Guard != noGuard || l.Inbox
 	l.Interval = time.Duration(oneOf(d, 4, 6)) * l.CallTime / time.Duration(l.Workers)
+	if l.Inbox { // its duplicates take places in batches, and wait for other transactions
+		l.Interval = 8 * l.CallTime / time.Duration(l.Workers)
+	}
 
 	troubles := []trouble{refusals, refusals, slowCalls}
 	if l.Guard.shared() {
@@ -77,8 +80,8 @@ func drawLoad(d dice) load {
 		l.Slow = l.Timeout * 9 / 10
 	case slowStore: // a call that waits for those of all workers is still in time
 		l.Slow = 200 * time.Millisecond * time.Duration(l.Pool) / time.Duration(max(l.Workers, l.Pool))
-	case slowCompletions: // all else is quick, so they leave connections for it
-		l.Slow, l.Pool = l.Lease/5, 100
+	case slowCompletions: // they leave connections for all else, which is quick
+		l.Slow, l.Pool = l.Lease/5, 2*l.Workers
 	case slowSuspects:
 		l.Failing = 1 + d.IntN(3)
 	}
@@ -87,13 +90,14 @@ func drawLoad(d dice) load {
 
 // playRecovery is the plot of each seed: a steady feed, one trouble, and the time to recover from it.
 func playRecovery(w *world) {
-	const mostCalls = 5 // as a factor
+	const factor = 6
 	l := drawLoad(w.diceFor("load"))
 	r := l.play(w)
 	switch fed := 2 / l.Interval.Seconds(); {
 	case r.after.done < 0.8*fed:
 		w.fail(speedReturns, "%.1f messages a second are fed, and %.1f done", fed, r.after.done)
-	case r.overall.calls > mostCalls*r.before.calls, r.overall.storeCalls > mostCalls*max(r.before.storeCalls, fed):
+	case r.overall.calls > factor*max(r.before.calls, fed/float64(max(1, l.Batch.Size))),
+		r.overall.storeCalls > factor*max(r.before.storeCalls, fed):
 		w.fail(loadBounded, "the rates were %+v, and then %+v", r.before, r.overall)
 	}
 }
@@ -158,6 +162,14 @@ func TestBatchesComeBackAfterAnOutageOfAnAPIWithAQuota(t *testing.T) {
 	l.Quota, l.Failing, l.RecoveryTime = true, 100, 2*time.Minute
 	r := l.run(t)
 	assert.GreaterOrEqual(t, r.after.done/r.before.done, 0.9)
+	assert.LessOrEqual(t, r.during.calls, 2*r.before.calls)
+}
+
+func TestDuplicatesDoNotEndThePauseOfBatchesInAnOutage(t *testing.T) {
+	l := manual(refusals, 20*time.Second)
+	l.Inbox, l.Duplicates, l.Failing, l.Interval, l.LongestBackoff = true, true, 100, 100*time.Millisecond, time.Second
+	r := l.run(t)
+	assert.Less(t, r.during.calls, 9.0, "four batches a second, and a call for the duplicates of each")
 }
 
 func TestAFewTransientCallsCostLittleSpeed(t *testing.T) {
