@@ -168,12 +168,13 @@ func TestBatchesComeBackAfterAnOutageOfAnAPIWithAQuota(t *testing.T) {
 func TestDuplicatesDoNotEndThePauseOfBatchesInAnOutage(t *testing.T) {
 	l := manual(refusals, 20*time.Second)
 	l.Inbox, l.Duplicates, l.Failing, l.Interval, l.LongestBackoff = true, true, 100, 100*time.Millisecond, time.Second
+	l.Batch.Size, l.Workers, l.MaxUnsettled = 10, 40, 100 // in larger batches each message would soon have its turn to run alone
 	r := l.run(t)
 	assert.Less(t, r.during.calls, 9.0, "four batches a second, and a call for the duplicates of each")
 }
 
 func TestAFewTransientCallsCostLittleSpeed(t *testing.T) {
-	l := manual(refusals, testkit.ByTier(time.Minute, time.Minute, 10*time.Minute))
+	l := manual(refusals, time.Minute)
 	l.Failing = 5
 	l.Batch.Size = max(l.Batch.Size, 30) // retries of smaller batches would be too few to matter
 	l.Workers, l.MaxUnsettled = 4*l.Batch.Size, 10*l.Batch.Size
@@ -183,7 +184,7 @@ func TestAFewTransientCallsCostLittleSpeed(t *testing.T) {
 
 func TestSlowSuspectsLeaveOtherMessagesMostOfTheTime(t *testing.T) {
 	batched := manual(slowSuspects, 20*time.Minute)
-	batched.Quarantine, batched.Failing, batched.CallTime = true, 8, testkit.ByTier(1500*time.Millisecond, 1500*time.Millisecond, batched.CallTime)
+	batched.Quarantine, batched.Failing, batched.CallTime = true, 8, 1500*time.Millisecond
 	plain := batched
 	plain.Batch, plain.Workers = idem.BatchOptions{}, 10
 	for name, l := range map[string]load{"plain": plain, "around Batch": batched} {
