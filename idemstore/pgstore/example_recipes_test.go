@@ -27,7 +27,7 @@ type checkout struct {
 }
 
 func (c *checkout) handle(ctx context.Context, d *Delivery) error {
-	claim := idemstore.Claim{ID: idemstore.NewID("charge", d.Order.Number), Fingerprint: fingerprint(d)}
+	claim := idemstore.Claim{ID: idemstore.NewID("charge", d.Order.Tenant, d.Order.Number), Fingerprint: fingerprint(d)}
 	receipt, err := idemstore.Once(ctx, c.calls, claim, 7*24*time.Hour, func(ctx context.Context) (string, error) {
 		return c.charge(ctx, idemstore.IDFrom(ctx), d.Order)
 	})

@@ -81,7 +81,7 @@ func TestCheckoutChargesOnceThoughItsHandlerFails(t *testing.T) {
 	require.NoError(t, handle(t.Context(), deliver(order)))
 	assert.Equal(t, 1, charges)
 
-	lost := idemstore.Claim{ID: idemstore.NewID("charge", "2"), Token: idemstore.NewToken()}
+	lost := idemstore.Claim{ID: idemstore.NewID("charge", "", "2"), Token: idemstore.NewToken()}
 	require.NoError(t, s.Complete(t.Context(), lost, nil, time.Hour))
 	require.NoError(t, handle(t.Context(), deliver(Order{Number: "2"})), "a charge without its receipt")
 	assert.Equal(t, 2, s.number("SELECT count(*) FROM payments"))
