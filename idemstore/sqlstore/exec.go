@@ -141,15 +141,6 @@ func (s *Store) wrapError(verb string, err error) error {
 	return fmt.Errorf("sqlstore: %s: %w", verb, err)
 }
 
-// withSchemaHint adds a possible cause to an error about a missing table or claim. The schema isn't
-// pinned, since programs with the tables in each tenant's schema rely on such a switch.
-func (s *Store) withSchemaHint(err error) error {
-	if s.schema != "" || s.dialect.name == SQLite.name {
-		return err
-	}
-	return fmt.Errorf("%w; or the schema was switched: without WithSchema, sqlstore's tables follow a handler's SET search_path or USE", err)
-}
-
 // execScript runs statements one at a time, as not every driver takes several.
 func execScript(ctx context.Context, tx Tx, texts ...string) error {
 	for _, text := range texts {

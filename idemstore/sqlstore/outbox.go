@@ -19,6 +19,7 @@ type Outbox struct {
 
 	table *sqloutbox.Table
 	store *Store
+	check schemaCheck
 }
 
 // NewOutbox returns the outbox of that name in the connection's default schema;
@@ -74,7 +75,14 @@ func (o *Outbox) PoolUsage() (inUse, limit int) {
 // Migrate creates the tables where they are missing, and fails if they lack a column or the
 // index. Any number of nodes may call it at once, at every start: where the tables exist, it
 // needs no right to create any.
-func (o *Outbox) Migrate(ctx context.Context) error { return o.table.Migrate(ctx) }
+//
+// On PostgreSQL without [WithSchema], Enqueue then warns if a transaction has switched to another schema's tables.
+func (o *Outbox) Migrate(ctx context.Context) error {
+	if err := o.table.Migrate(ctx); err != nil {
+		return err
+	}
+	return o.check.afterMigrate(ctx, o.store)
+}
 
 // Enqueue writes msgs in tx, so they are published if and only if tx commits. Like
 // [Store.First] it refuses a pool. After an error that wraps [idemoutbox.ErrInvalid] nothing
@@ -94,13 +102,14 @@ func (o *Outbox) Enqueue(ctx context.Context, tx Tx, msgs ...idemoutbox.Message)
 	err = o.table.Enqueue(ctx, msgs, func(query string, args []any) error {
 		return o.store.execInWork(ctx, tx, query, args)
 	})
-	if err != nil && o.store.dialect.isMissingTable(err) {
+	switch {
+	case err != nil && o.store.dialect.isMissingTable(err):
 		return o.store.withSchemaHint(err)
+	case err != nil, len(msgs) == 0:
+		return err
 	}
-	if err == nil && len(msgs) > 0 {
-		AfterCommit(ctx, func(context.Context) { idemoutbox.WakeStore(o) })
-	}
-	return err
+	AfterCommit(ctx, func(context.Context) { idemoutbox.WakeStore(o) })
+	return o.check.afterEnqueue(ctx, o.store, tx)
 }
 
 // Enqueuer returns the outbox for handlers, which enqueue in the transaction that their context

@@ -134,12 +134,16 @@ func TestASwitchedSchemaIsNamedAsTheCause(t *testing.T) {
 				return err
 			}
 			const cause = "SET search_path or USE"
-			store := New(db, d.dialect)
+			var log testkit.Log
+			store := New(db, d.dialect, WithLogger(log.Logger()))
 			require.NoError(t, handle(store, home))
 			require.ErrorContains(t, handle(store, tenant, home), cause, "no outbox there")
 			require.ErrorContains(t, handle(store, home, tenant), cause, "no claims there")
 			require.NoError(t, handle(New(db, d.dialect, WithSchema(tenant)), home))
 			require.ErrorContains(t, handle(store, home, tenant), cause, "other claims there")
+			require.Empty(t, log.Lines(cause))
+			require.NoError(t, handle(store, tenant, home))
+			require.Equal(t, d.name == "PostgreSQL", len(log.Lines(cause, home)) == 1, "another outbox there")
 		})
 	}
 }
