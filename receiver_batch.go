@@ -147,7 +147,7 @@ type outage struct{ calls atomic.Int64 }
 // follow each other too fast for batches to fill.
 func (o *outage) pause(results []error) time.Duration {
 	switch {
-	case slices.Contains(results, nil):
+	case slices.ContainsFunc(results, isSuccess):
 		o.calls.Store(0)
 	case slices.ContainsFunc(results, IsTransient):
 		if n := o.calls.Add(1); n > 1 {
@@ -155,6 +155,12 @@ func (o *outage) pause(results []error) time.Duration {
 		}
 	}
 	return 0
+}
+
+// isSuccess is false for a duplicate, which says nothing about the handler's dependencies.
+func isSuccess(result error) bool {
+	outcome := outcomeOf(result)
+	return outcome == Postpone || outcome == Ack && !errors.Is(result, ErrDuplicate)
 }
 
 // receive returns only when no call has the message, since that frees its claim and its group.

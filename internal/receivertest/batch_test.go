@@ -503,3 +503,21 @@ func TestTooFewWorkersForABatchAreLoggedOnce(t *testing.T) {
 		require.Regexp(t, `^\S+ level=WARN msg="idem: too few workers to fill a batch" workers=16 size=100 [^\n]*\n$`, s.log.String())
 	})
 }
+
+func TestBatchesDoNotPauseWhileSomeMessagesSucceed(t *testing.T) {
+	for _, success := range []error{nil, WithOutcome(errBroken, Ack), WithOutcome(nil, Postpone)} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			var seen sync.Map
+			s := newBatchScene(100, BatchOptions{Size: 5, Concurrency: 1}, func(_ context.Context, ids []string) error {
+				results := slices.Repeat(BatchErrors{success}, len(ids))
+				if _, again := seen.LoadOrStore(ids[0], true); !again {
+					results[0] = Transient(errBroken)
+				}
+				return results.Err()
+			})
+			s.consume(t.Context(), t, 10)
+			require.Less(t, time.Since(began), time.Second, success)
+		})
+	}
+}
