@@ -191,6 +191,9 @@ func TestAPanicOfABatchIsLoggedWithItsStack(t *testing.T) {
 func TestAfterATransientErrorMessagesRejoinBatchesAndRunAloneEachTenthTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newBatchScene(5, BatchOptions{Size: 4}, func(_ context.Context, ids []string) error {
+			if ids[0] == "0" {
+				time.Sleep(time.Minute) // while it runs, a batch waits until it is full
+			}
 			if len(ids) > 1 {
 				return Transient(errBroken)
 			}
