@@ -34,16 +34,23 @@ func (g *Guard) write(ctx context.Context, id ID, slow *slowCall, call storeCall
 			g.recovery.schedule(g.recoverStore)
 		}
 	}()
-	if !slow.hasSucceeded() {
-		if !g.writes.Allow() {
-			return errBreakerOpen
-		}
+	switch {
+	case slow.hasSucceeded():
+	case slow != nil && slow.trusted && !g.StoreDown(): // another call would only take a connection
+		err = errStillRunning
+	case !g.writes.Allow():
+		return errBreakerOpen
+	default:
 		ctx = groupcommit.Allow(ctx)
 		err = callDetached(ctx, g.callTimeout, call)
 	}
 	if err != nil { // one lost response is no outage
 		var onlySlow bool
-		if onlySlow, err = g.repeatWrite(ctx, id, slow, call, err); onlySlow {
+		onlySlow, err = g.repeatWrite(ctx, id, slow, call, err)
+		if slow != nil {
+			slow.trusted = onlySlow && !g.StoreDown()
+		}
+		if onlySlow {
 			return err
 		}
 	}

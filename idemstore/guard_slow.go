@@ -10,11 +10,15 @@ import (
 var errStillRunning = fmt.Errorf("idemstore: a completion has no response yet: %w", context.DeadlineExceeded)
 
 // slowCall lets a completion take as long as its claim is sure to last, while each attempt at it
-// keeps the guard's short timeout. So a slow store gets it, a lost call is repeated soon, and a store
-// that hangs is noticed as early as by a claim. One goroutine uses it at a time.
+// keeps the guard's short timeout. So a slow store gets it, and a store that hangs is noticed as early
+// as by a claim. One goroutine uses it at a time.
 type slowCall struct {
 	limit  time.Duration
 	result chan error // of the call in the background; nil if there is none
+
+	// trusted is set while the call runs and the store is only slow. In an outage the call may be
+	// lost, so it is repeated without waiting for its limit.
+	trusted bool
 }
 
 // await starts call in the background, unless it is running there, and waits for it until ctx ends.

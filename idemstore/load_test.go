@@ -238,3 +238,23 @@ func TestBatchInboxFindsARepeatedErrorInAnyTree(t *testing.T) {
 		})
 	}
 }
+
+func TestASlowCompletionIsNotRepeatedWhileItRuns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var completions atomic.Int32
+		store := slowStore(3*time.Second, "Complete")
+		slow := store.hook
+		store.on(func(ctx context.Context, method string, call func() error) error {
+			if method == "Complete" {
+				completions.Add(1)
+			}
+			return slow(ctx, method, call)
+		})
+		g, _ := idemstore.NewGuard(store, "billing", idemstore.FailClosed())
+		c, _ := g.TryBegin(t.Context(), idem.ID("a"))
+		g.Complete(t.Context(), c)
+		assert.EqualValues(t, 2, completions.Load(), "a short call, and one that has the time")
+		assert.Less(t, sinceStart(), 4*time.Second)
+		require.NoError(t, g.Close(t.Context()))
+	})
+}
