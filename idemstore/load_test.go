@@ -258,3 +258,43 @@ func TestASlowCompletionIsNotRepeatedWhileItRuns(t *testing.T) {
 		require.NoError(t, g.Close(t.Context()))
 	})
 }
+
+func TestSuspectsDoNotWaitForTheirTurnsOnceTheFaultIsOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := idemstore.NewMemory()
+		var faultEnds time.Time
+		r := oneAttempt(quarantined(store, func(ctx context.Context, d *invoice) error {
+			if time.Now().Before(faultEnds) {
+				return idem.Transient(rendersIn(time.Hour)(ctx, d))
+			}
+			return rendersIn(100*time.Millisecond)(ctx, d)
+		}), 10*time.Second)
+		r.HoldTimeout = 2 * time.Hour
+		failFor := func(fault time.Duration, suspects int) (recovery time.Duration) {
+			for i := range suspects {
+				die(t, store, newInvoice(fmt.Sprint(i)), 1)
+			}
+			faultEnds = time.Now().Add(fault)
+			var wg sync.WaitGroup
+			for i := range suspects {
+				wg.Go(func() { assert.NoError(t, r.Receive(t.Context(), newInvoice(fmt.Sprint(i)))) })
+			}
+			wg.Wait()
+			return time.Since(faultEnds)
+		}
+		assert.Less(t, failFor(10*time.Minute, 40), 5*time.Minute)
+		assert.Less(t, failFor(time.Minute, 1), 2*time.Minute, "the earlier turns delay no later suspect")
+	})
+}
+
+func TestAMessageRunsThoughItsMarkTookLongerThanTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := oneAttempt(quarantined(slowStore(time.Second, "Claim"), rendersIn(time.Second)), 3*time.Second)
+		r.Observe = func(_ context.Context, e idem.Event) { assert.Equal(t, idem.Handled, e.Result, e.Err) }
+		var wg sync.WaitGroup
+		for i := range 400 {
+			wg.Go(func() { assert.NoError(t, r.Receive(t.Context(), newInvoice(fmt.Sprint(i)))) })
+		}
+		wg.Wait()
+	})
+}

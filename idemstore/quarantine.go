@@ -83,7 +83,8 @@ func (m *candidate[D]) isSuspect() bool { return len(m.leftovers) > 0 }
 
 func (q *quarantine[D]) receive(ctx context.Context, d D) error {
 	m := &candidate[D]{delivery: d, arrived: time.Now(), id: q.markedID(ctx, d)}
-	if due, found := q.nextRuns.Load(m.id); found && time.Now().Before(due) { // it takes no worker meanwhile
+	if due, found := q.nextRuns.Load(m.id); found && time.Now().Before(due) && !q.options.lock.takeSpareTurn() {
+		// It takes no worker meanwhile.
 		return idem.Transient(fmt.Errorf("idemstore: the message is a suspect of Quarantine, and runs alone again in %v", time.Until(due).Round(time.Second)))
 	}
 	if marked, err := q.runUnlessMarked(ctx, m); !marked {
@@ -162,6 +163,10 @@ func (q *quarantine[D]) runUnlessMarked(ctx context.Context, m *candidate[D]) (m
 	case isFinished(m.delivery, err):
 		unmark()
 		q.marks.remove(ctx, m.leftovers...)
+		if _, hasFailed := q.nextRuns.Load(m.id); hasFailed {
+			q.nextRuns.Forget(m.id)
+			q.options.lock.noteRecovery()
+		}
 	default: // it keeps its marks, since a run that failed may not have reached the fatal code
 		q.nextRuns.Save(m.id, turn.bookNext())
 	}
@@ -238,10 +243,11 @@ func (q *quarantine[D]) awaitTurn(ctx context.Context, m *candidate[D]) (turn *l
 
 var errDeliveryLost = errors.New("the broker has taken the message back")
 
-// mayBegin returns an error if the run was called off while it waited.
+// mayBegin returns an error if the run was called off while it waited. The end of Timeout doesn't do
+// that, since the handler gets the time back, and the next run might wait as long for its mark.
 func mayBegin(ctx context.Context, d idem.Delivery) error {
 	switch {
-	case ctx.Err() != nil:
+	case errors.Is(ctx.Err(), context.Canceled), ctx.Err() != nil && overtime.IsOver(ctx):
 		return notBegun(context.Cause(ctx))
 	case d.Lost():
 		return notBegun(errDeliveryLost)

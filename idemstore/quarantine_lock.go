@@ -17,6 +17,7 @@ type QuarantineLock struct {
 	waiting   []*lockTurn
 	freed     time.Time // when a suspect last gave the lock up
 	booked    time.Time // the expected end of the last run that bookNext has granted
+	spareTurn bool      // one suspect may run before its booked turn
 }
 
 // lockTurn is one request for a QuarantineLock.
@@ -73,6 +74,22 @@ func (t *lockTurn) bookNext() time.Time {
 	due := now.Add(max(0, l.booked.Sub(now)) + pausePerRun*took)
 	l.booked = due.Add(took)
 	return due
+}
+
+// noteRecovery is called when a suspect has finished after a failure. The fault may be over for the
+// others too, whose turns can be hours away. So one of them may run early, and after its success the next.
+func (l *QuarantineLock) noteRecovery() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.booked, l.spareTurn = time.Time{}, true
+}
+
+// takeSpareTurn reports whether a suspect may run before its booked turn.
+func (l *QuarantineLock) takeSpareTurn() (taken bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	taken, l.spareTurn = l.spareTurn, false
+	return taken
 }
 
 func (l *QuarantineLock) grantLocked() {
