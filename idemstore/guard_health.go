@@ -34,25 +34,27 @@ func (g *Guard) write(ctx context.Context, id ID, slow *slowCall, call storeCall
 			g.recovery.schedule(g.recoverStore)
 		}
 	}()
+	var onlySlow bool
+	wasDown := slow != nil && g.StoreDown()
 	switch {
 	case slow.hasSucceeded():
-	case slow != nil && slow.trusted && !g.StoreDown(): // another call would only take a connection
-		err = errStillRunning
+	case slow != nil && slow.trusted && !wasDown: // a call beside it would only take a connection
+		if onlySlow, err = g.repeatWrite(ctx, id, slow, call, errStillRunning); err != nil && !onlySlow {
+			err = callDetached(ctx, g.callTimeout, call)
+		}
 	case !g.writes.Allow():
 		return errBreakerOpen
 	default:
 		ctx = groupcommit.Allow(ctx)
-		err = callDetached(ctx, g.callTimeout, call)
+		if err = callDetached(ctx, g.callTimeout, call); err != nil { // one lost response is no outage
+			onlySlow, err = g.repeatWrite(ctx, id, slow, call, err)
+		}
 	}
-	if err != nil { // one lost response is no outage
-		var onlySlow bool
-		onlySlow, err = g.repeatWrite(ctx, id, slow, call, err)
-		if slow != nil {
-			slow.trusted = onlySlow && !g.StoreDown()
-		}
-		if onlySlow {
-			return err
-		}
+	if slow != nil {
+		slow.trusted = onlySlow && !wasDown
+	}
+	if onlySlow {
+		return err
 	}
 	// The outage is recorded before the breaker closes, so that no message begins in between.
 	if err != nil || g.StoreDown() {

@@ -298,3 +298,18 @@ func TestAMessageRunsThoughItsMarkTookLongerThanTimeout(t *testing.T) {
 		wg.Wait()
 	})
 }
+
+func TestACompletionThatWasTakenForSlowIsRepeatedBeforeTheStoreCountsAsDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := slowStore(time.Hour, "Complete")
+		time.AfterFunc(1100*time.Millisecond, func() { store.on(nil) }) // two calls are lost
+		g, _ := idemstore.NewGuard(store, "billing", idemstore.FailClosed(), idemstore.WithLogger(discard))
+		c, _ := g.TryBegin(t.Context(), idem.ID("a"))
+		go g.Complete(t.Context(), c)
+		for sinceStart() < 7*time.Second {
+			time.Sleep(10 * time.Millisecond)
+			require.False(t, g.StoreDown())
+		}
+		require.NoError(t, g.Close(t.Context()))
+	})
+}
