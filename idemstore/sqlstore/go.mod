@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261226045231-52f4813275af
+require github.com/idem-go/idem v0.0.0-20261226054712-e6a975dad256
