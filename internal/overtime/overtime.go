@@ -41,12 +41,15 @@ func Add(ctx context.Context, waited time.Duration, cut func() bool) (context.Co
 	if !ok || waited < least {
 		return ctx, func() {}
 	}
-	deadline = deadline.Add(waited)
-	if latest, ok := limitOf(ctx).Deadline(); ok && latest.Before(deadline) {
-		deadline = latest
+	end, cause := deadline.Add(waited), error(nil)
+	if latest, ok := limitOf(ctx).Deadline(); ok && latest.Before(end) {
+		end, cause = latest, ErrCut // the limit's own timer may fire a moment later
+	}
+	if !end.After(deadline) {
+		return ctx, func() {}
 	}
 	detached, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	extended, stopDeadline := context.WithDeadline(detached, deadline)
+	extended, stopDeadline := context.WithDeadlineCause(detached, end, cause)
 	stopWatching := context.AfterFunc(ctx, func() {
 		if errors.Is(ctx.Err(), context.Canceled) {
 			cancel(context.Cause(ctx))

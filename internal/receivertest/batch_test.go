@@ -325,6 +325,13 @@ func TestAMessageThatHasWaitedUsesNoAttempt(t *testing.T) {
 
 func TestTheTimeAddedForAWaitEndsWithTheDeliveryOrItsConsumer(t *testing.T) {
 	const end = 12 * time.Second // past the Timeout, and within the time added
+	receiveBoth := func(ctx context.Context, s *batchScene) {
+		ctx, cancel := context.WithTimeout(ctx, end)
+		defer cancel()
+		go func() { _ = s.Receive(ctx, s.deliveries[0]) }()
+		synctest.Wait()
+		_ = s.Receive(ctx, s.deliveries[1])
+	}
 	for name, receive := range map[string]func(context.Context, *testing.T, *batchScene){
 		"a loss": func(ctx context.Context, t *testing.T, s *batchScene) {
 			time.AfterFunc(end, s.deliveries[1].lose)
@@ -336,12 +343,11 @@ func TestTheTimeAddedForAWaitEndsWithTheDeliveryOrItsConsumer(t *testing.T) {
 			s.consume(ctx, t, 2)
 		},
 		"the deadline of Receive": func(ctx context.Context, _ *testing.T, s *batchScene) {
-			ctx, cancel := context.WithTimeout(ctx, end)
-			defer cancel()
+			receiveBoth(ctx, s)
+		},
+		"the deadline of Receive, without a Timeout": func(ctx context.Context, _ *testing.T, s *batchScene) {
 			s.Timeout = 0
-			go func() { _ = s.Receive(ctx, s.deliveries[0]) }()
-			synctest.Wait()
-			_ = s.Receive(ctx, s.deliveries[1])
+			receiveBoth(ctx, s)
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
