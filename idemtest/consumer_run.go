@@ -155,15 +155,16 @@ func (c *consumerCheck[D]) orderAfterRestarts() {
 	ids := c.publishGroup(backlog)
 	var runs runLog
 	for i := range restarts {
-		stopped, stop := context.WithCancel(c.Context())
+		stopped, release := context.WithCancel(c.Context())
 		r := c.groupReceiver(func(_ context.Context, d D) error {
 			runs.add(idOf(d))
 			<-stopped.Done()
 			return nil
 		})
-		p := c.startUntil(stopped, r)
+		p := c.start(r)
 		c.await(p, "later messages of the group wait", func() bool { s := r.Status(); return s.Running == 1 && s.Waiting > 0 })
-		stop()
+		p.cancel()
+		release() // only now, or the whole group might run before the Receiver learns of the stop
 		c.stop(p)
 		ids = append(ids, fmt.Sprint("late-", i))
 		c.consumer.PublishInOrder(c, ids[len(ids)-1])

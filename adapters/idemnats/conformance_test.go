@@ -97,7 +97,7 @@ func TestRun(t *testing.T) {
 }
 
 func TestRunThroughAWrapper(t *testing.T) {
-	testkit.Long(t)
+	testkit.Slow(t) // after a stall of a second the client's Fetch gives up, and its messages wait for AckWait
 	t.Parallel()
 	idemtest.TestRun(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
 		return newQueue(t, withAckWait(time.Hour)).consumer(true)
