@@ -57,7 +57,7 @@ func TestCheckoutSurvivesKillsAndAnOutage(t *testing.T) {
 		for acks, lines := 0, bufio.NewScanner(out); lines.Scan(); {
 			number, acked := strings.CutPrefix(lines.Text(), "ack message of ")
 			if !acked {
-				assert.Equal(t, "PASS", lines.Text())
+				assert.Regexp(t, "^(PASS$|coverage: )", lines.Text())
 				continue
 			}
 			unacked[number]--
