@@ -58,8 +58,8 @@ func Inbox[D idem.Delivery](runner Runner, consumer string, handle func(context.
 	}
 	return func(ctx context.Context, d D) error {
 		var fingerprint Fingerprint
-		if of := in.options.fingerprintOf; of != nil {
-			fingerprint = of(d)
+		if f := in.options.fingerprinter; f != nil {
+			fingerprint = f.of(d)
 		}
 		return in.receive(ctx, d, fingerprint, func(ctx context.Context) error { return handle(ctx, d) })
 	}

@@ -22,9 +22,14 @@ type inboxOptions struct {
 	window time.Duration
 	logger *slog.Logger
 
-	fingerprint     Fingerprint // of WithDoFingerprint
-	fingerprintOf   func(idem.Delivery) Fingerprint
-	fingerprintType reflect.Type // that fingerprintOf takes; nil without WithInboxFingerprint
+	fingerprint   Fingerprint    // of WithDoFingerprint
+	fingerprinter *fingerprinter // of WithInboxFingerprint; may be nil
+}
+
+// fingerprinter is a user's function, with the type of delivery that it takes.
+type fingerprinter struct {
+	of    func(idem.Delivery) Fingerprint
+	takes reflect.Type
 }
 
 // WithInboxWindow sets how long a handled message is remembered. The default is the store's
@@ -49,9 +54,9 @@ func WithInboxLogger(l *slog.Logger) InboxOption {
 // Give the Receiver no Guard, which would skip the message first. [BatchInbox] refuses the option.
 func WithInboxFingerprint[D idem.Delivery](of func(D) Fingerprint) InboxOption {
 	return func(o *inboxOptions) {
-		o.fingerprintType, o.fingerprintOf = reflect.TypeFor[D](), nil
+		o.fingerprinter = &fingerprinter{takes: reflect.TypeFor[D]()}
 		if of != nil {
-			o.fingerprintOf = func(d idem.Delivery) Fingerprint { return of(d.(D)) }
+			o.fingerprinter.of = func(d idem.Delivery) Fingerprint { return of(d.(D)) }
 		}
 	}
 }
@@ -79,25 +84,25 @@ func (in *inbox) validateForInbox(delivery reflect.Type) error {
 	switch o := &in.options; {
 	case o.fingerprint != Fingerprint{}:
 		return in.invalid("fingerprint", "is set by WithDoFingerprint, but Inbox takes WithInboxFingerprint")
-	case o.fingerprintType == nil:
+	case o.fingerprinter == nil:
 		return nil
-	case o.fingerprintOf == nil:
+	case o.fingerprinter.of == nil:
 		return in.invalid("fingerprint function", "is nil")
-	case !delivery.AssignableTo(o.fingerprintType):
-		return in.invalid("fingerprint function", fmt.Sprintf("takes a %v, but the handler takes a %v", o.fingerprintType, delivery))
+	case !delivery.AssignableTo(o.fingerprinter.takes):
+		return in.invalid("fingerprint function", fmt.Sprintf("takes a %v, but the handler takes a %v", o.fingerprinter.takes, delivery))
 	}
 	return nil
 }
 
 func (in *inbox) validateForBatch() error {
-	if in.options.fingerprintType != nil || in.options.fingerprint != (Fingerprint{}) {
+	if in.options.fingerprinter != nil || in.options.fingerprint != (Fingerprint{}) {
 		return in.invalid("fingerprint", "can't be stored by BatchInbox: use Inbox, or leave the option out")
 	}
 	return nil
 }
 
 func (in *inbox) validateForDo() error {
-	if in.options.fingerprintType != nil {
+	if in.options.fingerprinter != nil {
 		return in.invalid("fingerprint", "is set by WithInboxFingerprint, but Do takes WithDoFingerprint")
 	}
 	return nil
