@@ -61,6 +61,9 @@ const (
 	shortWaits = 3
 )
 
+const starvedHint = "if handlers fill the connection pool, give the outbox its own; " +
+	"a pooler such as PgBouncer has one pool for each user and database, so give the outbox its own user there; on SQLite, share one connection"
+
 // watchForStarvation times a call of Acquire, which ends with done.
 func (r *relayRun) watchForStarvation() (done func()) {
 	var inUse, limit int
@@ -79,7 +82,7 @@ func (r *relayRun) watchForStarvation() (done func()) {
 		if starved := waited >= longWait || r.starvedInARow >= shortWaits; !starved || !r.starvedLog.Allow(logInterval) {
 			return
 		}
-		args := []any{"waited", waited, "hint", "if handlers fill the connection pool, give the outbox its own; on SQLite, share one connection"}
+		args := []any{"waited", waited, "hint", starvedHint}
 		if ok {
 			args = append(args, "pool_in_use", inUse, "pool_limit", limit)
 		}

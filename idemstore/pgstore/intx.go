@@ -159,7 +159,8 @@ func (t *transaction) runInSavepoint(ctx context.Context, keep time.Duration, wo
 	t.advance(phaseEnding)
 	return s.detached(ctx, func(ctx context.Context) error {
 		if t.claims() {
-			if _, err := savepoint.Exec(ctx, s.sql.finish, t.finishArgs(result)...); err != nil {
+			sql, args := t.finish(result)
+			if _, err := savepoint.Exec(ctx, sql, args...); err != nil {
 				return err
 			}
 		}

@@ -14,10 +14,14 @@ import (
 // statements are those of one table. A claim whose time is over counts as absent: the
 // next one takes its row.
 type statements struct {
-	claim, renew, complete, release, forget, lookup, sweep string // of a Store
-	begin, finish, countUnfinished                         string // of InTx
-	first, firstBatch                                      string // of First
+	claim, renew, complete, release, forget, lookup string // of a Store
+	oldestExpired, sweep, sweepByID                 string
+	begin, finish, verify, countUnfinished          string // of InTx
+	first, firstBatch                               string // of First
 }
+
+// microsLeft is a number, since the text of an interval depends on the session's IntervalStyle.
+const microsLeft = `(extract(epoch FROM expires_at - clock_timestamp()) * 1000000)::bigint`
 
 func statementsFor(table string) statements {
 	const (
@@ -37,14 +41,17 @@ func statementsFor(table string) statements {
 		complete: with(values + replace + ` OR c.token = excluded.token`),
 		release:  with(`DELETE FROM CLAIMS WHERE id = $1 AND token = $2 AND NOT done`),
 		forget:   with(`DELETE FROM CLAIMS WHERE id = $1 AND expires_at > clock_timestamp()`),
-		lookup: with(`SELECT token, fingerprint, done, result, expires_at - clock_timestamp()
+		lookup: with(`SELECT token, fingerprint, done, result, ` + microsLeft + `
 			FROM CLAIMS WHERE id = $1 AND expires_at > clock_timestamp()`),
-		sweep: with(sqlcommon.PostgresSweep),
-		begin: with(values + unlocked + replace + ` RETURNING ctid, ` + sqlcommon.PostgresIdleTimeout),
+		oldestExpired: with(sqlcommon.PostgresOldestExpired),
+		sweep:         with(sqlcommon.PostgresSweepByAddress),
+		sweepByID:     with(sqlcommon.PostgresSweepByID),
+		begin:         with(values + unlocked + replace + ` RETURNING ctid, ` + sqlcommon.PostgresIdleTimeout),
 		// By ctid, since requests that look for their claims by id abort one another
 		// where they are SERIALIZABLE. It fails if the claim isn't there.
 		finish: with(`WITH claim AS (UPDATE CLAIMS SET result = $1 WHERE ctid = $2 AND token = $3 RETURNING 1)
 			SELECT 1 / count(*) FROM claim`),
+		verify:          with(`SELECT 1 / count(*) FROM CLAIMS WHERE ctid = $1 AND token = $2`),
 		countUnfinished: with(sqlcommon.PostgresCountUnfinished),
 		first:           with(values + replace),
 		firstBatch:      with(sqlcommon.PostgresFirstBatch),
@@ -58,11 +65,12 @@ func writeArgs(c idemstore.Claim, done bool, result []byte, ttl time.Duration) [
 // scanRecord reads the row of the look-up.
 func scanRecord(id idemstore.ID, row pgx.Row) (rec idemstore.Record, found bool, err error) {
 	var token, fingerprint []byte
-	err = row.Scan(&token, &fingerprint, &rec.Done, &rec.Result, &rec.Left)
+	var left int64
+	err = row.Scan(&token, &fingerprint, &rec.Done, &rec.Result, &left)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return idemstore.Record{}, false, nil
 	}
-	rec.ID = id
+	rec.ID, rec.Left = id, time.Duration(left)*time.Microsecond
 	copy(rec.Token[:], token)
 	copy(rec.Fingerprint[:], fingerprint)
 	return rec, err == nil, err

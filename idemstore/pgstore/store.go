@@ -33,6 +33,7 @@ type Store struct {
 
 	schemaNamed bool // by WithSchema
 	sweeper     *sqlcommon.Sweeper
+	swept       *sweepState
 	groups      *groupCommitter // nil: each write commits alone
 	acquired    *atomic.Uint64  // how many connections its transactions have got
 	warnedSites *sync.Map       // the call sites that warnOnce has named
@@ -79,6 +80,7 @@ func New(pool *pgxpool.Pool, opts ...Option) *Store {
 	s.locks = sqlcommon.NewLockSpace(s.schema)
 	s.sql = statementsFor(s.table)
 	s.sweeper = &sqlcommon.Sweeper{Delete: s.sweep, Warn: s.warnSweep}
+	s.swept = new(sweepState)
 	s.warnedSites = new(sync.Map)
 	s.acquired = new(atomic.Uint64)
 	s.groups = newGroupCommitter(s)

@@ -55,6 +55,20 @@ func TestStore(t *testing.T) {
 	})
 }
 
+// In the mode for poolers pgx gets results as text, which follows the session's settings.
+func TestSessionFormats(t *testing.T) {
+	exec := pgtest.Mode(pgx.QueryExecModeExec)
+	a := newApp(t, exec, pgtest.Param("IntervalStyle", "iso_8601"), pgtest.Param("DateStyle", "German"))
+	a.first("k", a.pay)
+	a.again("k", "paid")
+	idemtest.TestInspector(t, func(*testing.T) idemstore.Inspector { return a.Store })
+
+	a = newApp(t, exec, pgtest.Param("bytea_output", "escape")) // which pgx can't read
+	a.first("k", a.pay)
+	_, err := a.run("k", a.pay)
+	require.ErrorContains(t, err, "invalid hex format")
+}
+
 // withoutStatistics keeps the planner from learning that the table has only a page or two. It would
 // read all of it to find a row by its ctid, and SERIALIZABLE transactions would abort one another.
 const withoutStatistics = "ALTER TABLE idem_claims SET (autovacuum_enabled = false)"

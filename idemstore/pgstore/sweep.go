@@ -8,14 +8,29 @@ import (
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
 
+// sweepState is what one deletion of expired claims leaves for the next.
+type sweepState struct {
+	cursor sqlcommon.SweepCursor
+	byID   sqlcommon.Fallback
+}
+
 // sweep deletes some expired claims. At SERIALIZABLE it could have new claims aborted.
-func (s *Store) sweep(ctx context.Context) (deleted int64, err error) {
-	err = pgx.BeginTxFunc(ctx, s.pool, readCommitted, func(tx pgx.Tx) error {
-		tag, err := tx.Exec(ctx, s.sql.sweep)
-		deleted = tag.RowsAffected()
-		return err
+func (s *Store) sweep(ctx context.Context) (int64, error) {
+	return s.swept.byID.Run(s.sql.sweep, s.sql.sweepByID, func(statement string) (deleted int64, err error) {
+		err = pgx.BeginTxFunc(ctx, s.pool, readCommitted, func(tx pgx.Tx) error {
+			oldest, found, err := s.swept.cursor.Advance(func(from int64) (oldest int64, found bool, err error) {
+				err = tx.QueryRow(ctx, s.sql.oldestExpired, from).Scan(&oldest, &found)
+				return oldest, found, err
+			})
+			if err != nil || !found {
+				return err
+			}
+			tag, err := tx.Exec(ctx, statement, oldest)
+			deleted = tag.RowsAffected()
+			return err
+		})
+		return deleted, err
 	})
-	return deleted, err
 }
 
 func (s *Store) warnSweep(ctx context.Context, err error) {

@@ -113,8 +113,13 @@ func (t *transaction) beginArgs(keep time.Duration) []any {
 	return append(writeArgs(t.claim, true, nil, keep), t.store.locks.Key(t.claim.ID))
 }
 
-func (t *transaction) finishArgs(result []byte) []any {
-	return []any{result, t.ctid, t.claim.Token[:]}
+// finish returns the statement that writes the result, and fails if the claim is gone. Without a
+// result it only reads, since an update would leave a dead row.
+func (t *transaction) finish(result []byte) (sql string, args []any) {
+	if result == nil {
+		return t.store.sql.verify, []any{t.ctid, t.claim.Token[:]}
+	}
+	return t.store.sql.finish, []any{result, t.ctid, t.claim.Token[:]}
 }
 
 // scanClaim reads the reply to the claim. The error is ErrRunning if there is one already, even
@@ -140,7 +145,8 @@ func (t *transaction) commit(ctx context.Context, result []byte) error {
 	}
 	var b pgx.Batch
 	if t.claims() {
-		b.Queue(t.store.sql.finish, t.finishArgs(result)...)
+		sql, args := t.finish(result)
+		b.Queue(sql, args...)
 	}
 	b.Queue(cmp.Or(t.runner.opts.CommitQuery, "commit"))
 	t.advance(phaseCommitSent)
@@ -163,7 +169,7 @@ func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemsto
 	rec, found, connErr := t.rollback(ctx)
 	failure.Cause = sqlcommon.DiscardReadOnly(ctx, t.store, failure.Cause)
 	if connErr != nil && t.claims() {
-		rec, found = t.lookupInPool(ctx)
+		rec, found, failure.LookupErr = t.lookupInPool(ctx)
 	}
 	if found {
 		failure.Stored = &rec
@@ -180,12 +186,11 @@ func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemsto
 
 // lookupInPool looks for the claim after the transaction's connection was lost. If the commit may
 // have been made, the hooks depend on the result, so it doesn't end with the request.
-func (t *transaction) lookupInPool(ctx context.Context) (idemstore.Record, bool) {
+func (t *transaction) lookupInPool(ctx context.Context) (idemstore.Record, bool, error) {
 	if t.reached(phaseCommitSent) {
 		ctx = context.WithoutCancel(ctx)
 	}
-	rec, found, _ := t.store.Lookup(ctx, t.claim.ID) // after an error, the cause of the failure stands
-	return rec, found
+	return t.store.Lookup(ctx, t.claim.ID)
 }
 
 // rollback releases the connection, and looks the claim up in the same round trip. It

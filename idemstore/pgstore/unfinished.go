@@ -2,6 +2,7 @@ package pgstore
 
 import (
 	"context"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -19,7 +20,7 @@ func (s *Store) ListUnfinished(ctx context.Context, cursor string, limit int) (i
 	if err != nil {
 		return idemstore.Page{}, s.wrapError("list", err)
 	}
-	query := `SELECT id, token, fingerprint, expires_at - now() FROM ` + s.table + `
+	query := `SELECT id, token, fingerprint, ` + microsLeft + ` FROM ` + s.table + `
 		WHERE id > $1 AND NOT done AND expires_at > now() ORDER BY id LIMIT $2`
 	var claims []idemstore.Record
 	err = s.retry(ctx, "list", func() error {
@@ -38,8 +39,9 @@ func (s *Store) ListUnfinished(ctx context.Context, cursor string, limit int) (i
 
 func scanUnfinished(row pgx.CollectableRow) (rec idemstore.Record, err error) {
 	var id, token, fingerprint []byte
-	err = row.Scan(&id, &token, &fingerprint, &rec.Left)
-	rec.Claim = sqlcommon.ClaimOf(id, token, fingerprint)
+	var left int64
+	err = row.Scan(&id, &token, &fingerprint, &left)
+	rec.Claim, rec.Left = sqlcommon.ClaimOf(id, token, fingerprint), max(time.Duration(left), 1)*time.Microsecond
 	return rec, err
 }
 

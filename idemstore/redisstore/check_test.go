@@ -1,17 +1,23 @@
 package redisstore
 
 import (
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemstore/internal/storetest"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // permissions are those that the README names.
 const permissions = "~idem:* +set +get +del +pttl +eval +info"
+
+// clusterPermissions are those that it adds for a cluster.
+const clusterPermissions = "+cluster|slots +command +asking"
 
 // connect returns a client of the default user, or of one whose password is its name.
 func (s *server) connect(t testing.TB, user string) *redis.Client {
@@ -61,6 +67,29 @@ func TestCheckFindsEachMissingPermission(t *testing.T) {
 		server.run(t, "ACL SETUSER billing "+permissions+" "+missing)
 		require.ErrorContains(t, New(client).Check(storetest.Context(t)), "SET, GET, DEL, PTTL and EVAL on the keys idem:*", missing)
 	}
+}
+
+func TestPermissionsSufficeWhileASlotMigrates(t *testing.T) {
+	t.Parallel()
+	nodes, admin := startCluster(t)
+	c := newClaim()
+	slot := admin.ClusterKeySlot(t.Context(), key(c.ID)).Val()
+	owner, err := admin.MasterForKey(t.Context(), key(c.ID))
+	require.NoError(t, err)
+	from := slices.IndexFunc(nodes, func(node *server) bool { return node.addr() == owner.Options().Addr })
+	target := nodes[(from+1)%len(nodes)]
+	for _, node := range nodes {
+		node.run(t, "ACL SETUSER billing on >billing "+permissions+" "+clusterPermissions)
+	}
+	target.tell(t, "CLUSTER", "SETSLOT", slot, "IMPORTING", owner.ClusterMyID(t.Context()).Val())
+	nodes[from].tell(t, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.connect(t, "").ClusterMyID(t.Context()).Val())
+
+	client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{target.addr()}, Username: "billing", Password: "billing", ReadTimeout: testkit.Patience})
+	defer client.Close()
+	won, err := New(client).Claim(storetest.Context(t), c, time.Minute)
+	require.NoError(t, err)
+	require.True(t, won)
+	require.NoError(t, New(client).Complete(storetest.Context(t), c, nil, time.Minute))
 }
 
 func TestCheckTriesEveryNode(t *testing.T) {

@@ -23,6 +23,7 @@ type attempt struct {
 	claimBatch func(context.Context, *transaction) error // nil, or writes more claims
 
 	scope         *txScope      // of the work's latest run; nil before the first
+	claimedAt     time.Time     // by that run
 	readyToCommit bool          // that run has succeeded, and its result is written
 	disconnected  bool          // that run has lost its connection
 	abandoned     []sessionLock // locks that may have returned to the pool with their connection
@@ -61,6 +62,7 @@ func (a *attempt) runInTx(ctx context.Context, t *transaction) error {
 		}
 		defer a.unlock(detached, t, lock)
 	}
+	a.claimedAt = time.Now()
 	if err := a.writeClaim(ctx, t); err != nil {
 		return err
 	}
@@ -81,13 +83,16 @@ func (a *attempt) runInTx(ctx context.Context, t *transaction) error {
 	return err
 }
 
-// checkTx fails if the caller has gone, or if Begin has passed something else than a transaction.
+// checkTx fails if the caller has gone, or if Begin has passed something else than a transaction. Now
+// and then it also checks the schema of a user's Begin.
 func (a *attempt) checkTx(ctx context.Context, t *transaction) error {
-	if _, plain := t.Tx.(*sql.Tx); plain || ctx.Err() != nil {
+	_, plain := t.Tx.(*sql.Tx)
+	checksSchema := a.runner.callSite == "" && a.store.sweptSchema.isDue()
+	if plain && !checksSchema || ctx.Err() != nil {
 		return ctx.Err()
 	}
 	_, err := send(ctx, t, func(ctx context.Context, tx Tx) (struct{}, error) {
-		return struct{}{}, a.store.dialect.requireTx(ctx, tx)
+		return struct{}{}, a.store.checkUsersTx(ctx, tx)
 	})
 	return err
 }
@@ -131,7 +136,7 @@ func (a *attempt) writeResult(ctx context.Context, t *transaction, result []byte
 	if !a.claims() {
 		return a.checkSavepoint(ctx, t)
 	}
-	written, err := a.write(ctx, t, a.store.sql.finish, result)
+	written, err := a.finish(ctx, t, result)
 	switch {
 	case errors.Is(err, sql.ErrTxDone):
 		return fmt.Errorf("%w: %w", errEnded, err)
@@ -139,6 +144,23 @@ func (a *attempt) writeResult(ctx context.Context, t *transaction, result []byte
 		return a.store.withSchemaHint(errEnded)
 	}
 	return a.store.wrapError("result", err)
+}
+
+// finish reports whether the transaction still has its claim. Without a result it only reads, since an
+// update would leave a dead row. On MySQL the update also starts keep anew, which long work needs.
+func (a *attempt) finish(ctx context.Context, t *transaction, result []byte) (bool, error) {
+	if result != nil || time.Since(a.claimedAt) > a.keep/100 {
+		return a.write(ctx, t, a.store.sql.finish, result)
+	}
+	query := a.store.sql.verify
+	args := query.args(valuesOf(a.claim, true, nil, a.keep))
+	return send(ctx, t, func(ctx context.Context, tx Tx) (found bool, err error) {
+		err = scanRows(ctx, tx, query.text, args, func(*sql.Rows) error {
+			found = true
+			return nil
+		})
+		return found, err
+	})
 }
 
 // setSavepoint stands in for the claim of work without an ID. Like the claim's row, the savepoint
@@ -186,7 +208,7 @@ func (a *attempt) resolveFailure(ctx context.Context, cause error) (*idemstore.R
 	}
 	failure.Cause = sqlcommon.DiscardReadOnly(ctx, a.store, failure.Cause)
 	if a.claims() {
-		failure.Stored, _ = a.store.lookupIn(ctx, a.runner.aside, a.claim.ID) // after an error, cause stands
+		failure.Stored, failure.LookupErr = a.store.lookupIn(ctx, a.runner.aside, a.claim.ID)
 	}
 	return failure.Resolve(ctx)
 }

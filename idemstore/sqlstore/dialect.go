@@ -31,9 +31,14 @@ type Dialect struct {
 	replace    string // follows both: replaces the existing row on CONDITION
 	afterBegin string // follows that, in the claim of InTx
 	finish     string // writes the result of a claim that this transaction has written
-	sweep      string // deletes at most sqlcommon.SweepSize expired claims
+	verify     string // selects that claim
 	columns    string // describes each sqlcommon.Column of the table
 	firstBatch string // is run by recordBatch
+
+	oldestExpired string // the query of sqlcommon.SweepCursor; empty if deleted rows leave nothing behind
+	sweep         string // deletes at most sqlcommon.SweepSize expired claims, from the position @from on
+	sweepView     string // the same, if the server refuses that
+	currentSchema string // selects the schema in which a connection finds the table
 
 	countUnfinished string                   // counts the unfinished claims among @ids
 	encodeIDs       func([]idemstore.ID) any // returns the value of @ids

@@ -86,7 +86,15 @@ func (s *Store) checkFirst(ctx context.Context, tx Tx) error {
 	if s.window <= 0 {
 		return fmt.Errorf("sqlstore: the window is %v, but must be greater than 0", s.window)
 	}
-	return s.dialect.requireTx(ctx, tx)
+	return s.checkUsersTx(ctx, tx)
+}
+
+// checkUsersTx fails if tx is no transaction, and warns if it is in a schema that is never purged.
+func (s *Store) checkUsersTx(ctx context.Context, tx Tx) error {
+	if err := s.dialect.requireTx(ctx, tx); err != nil {
+		return err
+	}
+	return s.sweptSchema.compare(ctx, s, tx)
 }
 
 // hexArray returns ids as a JSON array, so that one prepared statement serves batches of any size.

@@ -42,9 +42,8 @@ CREATE TABLE IF NOT EXISTS idem_claims (
 		replace: onDuplicateKey,
 		// The new time makes it a change, even if the result is NULL.
 		finish: `UPDATE CLAIMS SET result = @result, expires_at = UNTIL WHERE id = @id AND token = @token`,
-		// The join is forced, since a scan of the table would wait for the rows that were skipped.
-		sweep: `DELETE CLAIMS FROM (SELECT id FROM CLAIMS WHERE expires_at <= NOW ORDER BY expires_at LIMIT 1000 FOR UPDATE SKIP LOCKED) expired
-			STRAIGHT_JOIN CLAIMS ` + mysqlIndexHint + ` ON idem_claims.id = expired.id`,
+		// A plain read would go by the transaction's snapshot.
+		verify: `SELECT 1 FROM CLAIMS WHERE id = @id AND token = @token FOR UPDATE`,
 		// Outside of strict mode, every column has an implicit default. The indexes behind a view
 		// can't be seen, and are taken for granted.
 		columns: `WITH indexes AS (SELECT MAX(IF(seq_in_index = 1, column_name, NULL)) AS head, MAX(non_unique) = 0 AND COUNT(*) = 1 AS is_key
@@ -57,6 +56,13 @@ CREATE TABLE IF NOT EXISTS idem_claims (
 			FROM information_schema.columns c, kind WHERE ` + mysqlIsClaims,
 		firstBatch: `INSERT INTO CLAIMS (id, token, fingerprint, done, result, expires_at)
 			SELECT UNHEX(id_hex), UNHEX(@token_hex), '', true, NULL, UNTIL FROM ` + mysqlBatch + onDuplicateKey,
+
+		oldestExpired: `SELECT TIMESTAMPDIFF(MICROSECOND, ` + mysqlEpoch + `, COALESCE(oldest, NOW)), oldest IS NOT NULL
+			FROM (SELECT (SELECT expires_at ` + mysqlExpired + ` LIMIT 1) AS oldest) expired`,
+		sweep: mysqlSweep,
+		// A view has no primary key, nor has a table whose id is only UNIQUE.
+		sweepView:     strings.Replace(mysqlSweep, mysqlIndexHint, "", 1),
+		currentSchema: `SELECT COALESCE(DATABASE(), '')`,
 
 		// It locks for the reasons that recordBatchOnMySQL gives.
 		countUnfinished: `SELECT COUNT((SELECT 1 FROM CLAIMS WHERE id = UNHEX(id_hex) AND NOT done FOR UPDATE)) FROM ` + mysqlBatch,
@@ -73,7 +79,6 @@ CREATE TABLE IF NOT EXISTS idem_claims (
 // Error numbers.
 const (
 	mysqlNoSuchTable     = 1146
-	mysqlNoSuchIndex     = 1176
 	mysqlNotPreparable   = 1295
 	mysqlNoSuchSavepoint = 1305
 )
@@ -82,6 +87,12 @@ const (
 	mysqlIndexHint = `FORCE INDEX (PRIMARY)`
 	mysqlIsClaims  = `table_schema = COALESCE(@schema, DATABASE()) AND table_name = 'idem_claims'`
 	mysqlBatch     = `JSON_TABLE(@ids, '$[*]' COLUMNS (id_hex char(64) CHARACTER SET ascii PATH '$')) batch`
+
+	mysqlEpoch   = `TIMESTAMP '1970-01-01 00:00:00.000000'`
+	mysqlExpired = `FROM CLAIMS WHERE expires_at BETWEEN ` + mysqlEpoch + ` + INTERVAL @from MICROSECOND AND NOW ORDER BY expires_at`
+	// The join is forced, since a scan of the table would wait for the rows that were skipped.
+	mysqlSweep = `DELETE CLAIMS FROM (SELECT id ` + mysqlExpired + ` LIMIT 1000 FOR UPDATE SKIP LOCKED) expired
+		STRAIGHT_JOIN CLAIMS ` + mysqlIndexHint + ` ON idem_claims.id = expired.id`
 
 	// The assignments are made in this order, and each sees what the ones before it have done.
 	//

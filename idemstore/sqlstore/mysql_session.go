@@ -72,8 +72,11 @@ func (s *Store) restoreAutocommit(ctx context.Context, conn *sql.Conn, committed
 	if !committed {
 		texts = append(texts, "ROLLBACK") // the SET would commit what a failed rollback has left
 	}
-	if execScript(ctx, conn, append(texts, "SET autocommit = 1")...) != nil {
+	if err := execScript(ctx, conn, append(texts, "SET autocommit = 1")...); err != nil {
 		discard(conn)
+		if committed { // otherwise Run has an error to tell
+			sqlcommon.Warn(ctx, s.logger, "sqlstore: a connection has failed after its commit, and is discarded", "error", err)
+		}
 	}
 	_ = conn.Close()
 }

@@ -28,13 +28,15 @@ func postgresDialect() Dialect {
 		claim:            insertPostgres + ` WHERE pg_try_advisory_xact_lock(LOCKSPACE # @lock::bigint)`,
 		replace:          onConflict,
 		afterBegin:       ` RETURNING set_config('idem.ctid', ctid::text, true), ` + sqlcommon.PostgresIdleTimeout,
-		// By ctid, since requests that look for their claims by id abort one another where
-		// they are SERIALIZABLE.
-		finish: `UPDATE CLAIMS SET result = @result
-		WHERE ctid = nullif(current_setting('idem.ctid', true), '')::tid AND token = @token`,
-		sweep:      sqlcommon.PostgresSweep,
-		columns:    strings.ReplaceAll(sqlcommon.PostgresColumns, "$1", "@table"),
-		firstBatch: sqlcommon.PostgresFirstBatch,
+		finish:           `UPDATE CLAIMS SET result = @result WHERE ` + postgresIsMine,
+		verify:           `SELECT 1 FROM CLAIMS WHERE ` + postgresIsMine,
+		columns:          strings.ReplaceAll(sqlcommon.PostgresColumns, "$1", "@table"),
+		firstBatch:       sqlcommon.PostgresFirstBatch,
+
+		oldestExpired: strings.ReplaceAll(sqlcommon.PostgresOldestExpired, "$1", "@from"),
+		sweep:         strings.ReplaceAll(sqlcommon.PostgresSweepByAddress, "$1", "@from"),
+		sweepView:     strings.ReplaceAll(sqlcommon.PostgresSweepByID, "$1", "@from"),
+		currentSchema: sqlcommon.PostgresPathSchema,
 
 		countUnfinished: strings.ReplaceAll(sqlcommon.PostgresCountUnfinished, "$1", "@ids"),
 		encodeIDs:       func(ids []idemstore.ID) any { return sqlcommon.JoinIDs(ids) },
@@ -55,6 +57,10 @@ const (
 
 const insertPostgres = `INSERT INTO CLAIMS (id, token, fingerprint, done, result, expires_at)
 	SELECT @id::bytea, @token::bytea, @fingerprint::bytea, @done::boolean, @result::bytea, UNTIL`
+
+// postgresIsMine goes by ctid, since requests that look for their claims by id abort one another where
+// they are SERIALIZABLE.
+const postgresIsMine = `ctid = nullif(current_setting('idem.ctid', true), '')::tid AND token = @token`
 
 // postgresLockSpace returns SQL for the lock space of the table in a schema.
 func postgresLockSpace(schema string) string {

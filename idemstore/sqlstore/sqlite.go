@@ -35,6 +35,7 @@ CREATE INDEX IF NOT EXISTS idem_claims_expires_at ON idem_claims (expires_at);
 		claim:   insertRow,
 		replace: onConflict,
 		finish:  `UPDATE CLAIMS SET result = @result WHERE id = @id AND token = @token`,
+		verify:  `SELECT 1 FROM CLAIMS WHERE id = @id AND token = @token`,
 		sweep:   `DELETE FROM CLAIMS WHERE id IN (SELECT id FROM CLAIMS WHERE expires_at <= NOW LIMIT 1000)`,
 		columns: `WITH indexes AS (SELECT max(iif(i.seqno = 0, i.name, NULL)) AS head, l."unique" AND NOT l.partial AND count(*) = 1 AS is_key
 				FROM pragma_index_list('idem_claims', @schema) l, pragma_index_info(l.name, @schema) i GROUP BY l.name)

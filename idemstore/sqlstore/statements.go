@@ -12,9 +12,10 @@ import (
 
 // statements are those of a Store. An expired claim counts as absent: the next one takes its row.
 type statements struct {
-	claim, renew, complete, release, forget, lookup, sweep, columns statement
-	begin, finish                                                   statement // of InTx
-	first, firstBatch, countUnfinished                              statement
+	claim, renew, complete, release, forget, lookup, columns statement
+	oldestExpired, sweep, sweepView                          statement
+	begin, finish, verify                                    statement // of InTx
+	first, firstBatch, countUnfinished                       statement
 }
 
 func (s *Store) compileAll() statements {
@@ -35,13 +36,16 @@ func (s *Store) compileAll() statements {
 		release:    s.compile("DELETE FROM CLAIMS WHERE id = @id AND token = @token AND NOT done"),
 		forget:     s.compile("DELETE FROM CLAIMS WHERE id = @id AND expires_at > NOW"),
 		lookup:     s.compile("SELECT token, fingerprint, done, result, REST FROM CLAIMS WHERE id = @id AND expires_at > NOW"),
-		sweep:      s.compile(d.sweep),
 		columns:    s.compile(d.columns),
 		begin:      s.compile(begin + replace(expired) + d.afterBegin),
 		finish:     s.compile(d.finish),
+		verify:     s.compile(d.verify),
 		first:      s.compile(d.insert + replace(expired)),
 		firstBatch: s.compile(strings.ReplaceAll(d.firstBatch, "CONDITION", expired)),
 
+		oldestExpired:   s.compile(d.oldestExpired),
+		sweep:           s.compile(d.sweep),
+		sweepView:       s.compile(d.sweepView),
 		countUnfinished: s.compile(d.countUnfinished),
 	}
 }

@@ -25,6 +25,9 @@ type Store struct {
 
 	running      sync.Map // the IDs whose work this process does in a transaction
 	sweeper      sqlcommon.Sweeper
+	sweepCursor  sqlcommon.SweepCursor
+	sweepsView   sqlcommon.Fallback
+	sweptSchema  sweptSchema
 	session      atomic.Pointer[session] // see poolSession
 	connecting   atomic.Bool             // see connectAfterDeadline
 	transactions atomic.Uint64           // how many have begun

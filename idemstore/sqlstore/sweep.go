@@ -2,22 +2,34 @@ package sqlstore
 
 import (
 	"context"
-	"strings"
 
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
 
 // sweep deletes some expired claims.
-func (s *Store) sweep(ctx context.Context) (deleted int64, err error) {
-	return callIn(ctx, s.timeout, s.maintain, func(ctx context.Context, tx Tx) (int64, error) {
-		result, err := tx.ExecContext(ctx, s.sql.sweep.text)
-		if sqlcommon.MySQLNumber(err) == mysqlNoSuchIndex { // a view, or a table whose id is only UNIQUE
-			result, err = tx.ExecContext(ctx, strings.Replace(s.sql.sweep.text, mysqlIndexHint, "", 1))
-		}
-		if err != nil {
-			return 0, err
-		}
-		return result.RowsAffected()
+func (s *Store) sweep(ctx context.Context) (int64, error) {
+	return s.sweepsView.Run(s.sql.sweep.text, s.sql.sweepView.text, func(text string) (int64, error) {
+		return callIn(ctx, s.timeout, s.maintain, func(ctx context.Context, tx Tx) (int64, error) {
+			if err := s.sweptSchema.inSweep(ctx, s, tx); err != nil {
+				return 0, err
+			}
+			oldest, found, err := s.oldestExpired(ctx, tx)
+			if err != nil || !found {
+				return 0, err
+			}
+			return execAndCount(ctx, tx, text, s.sql.sweep.args(values{"from": oldest}))
+		})
+	})
+}
+
+func (s *Store) oldestExpired(ctx context.Context, tx Tx) (oldest int64, found bool, err error) {
+	query := s.sql.oldestExpired
+	if query.text == "" {
+		return 0, true, nil
+	}
+	return s.sweepCursor.Advance(func(from int64) (oldest int64, found bool, err error) {
+		err = scanRow(ctx, tx, query.text, query.args(values{"from": from}), &oldest, &found)
+		return oldest, found, err
 	})
 }
 

@@ -74,3 +74,41 @@ func (c *schemaCheck) afterEnqueue(ctx context.Context, s *Store, tx Tx) error {
 	}
 	return nil
 }
+
+// sweptSchema finds claims that a transaction of the user's writes to another table than the one from
+// which the pool deletes them. Once a minute a deletion notes its schema, and the next such
+// transaction compares it with its own.
+type sweptSchema struct {
+	noted    atomic.Pointer[string]
+	throttle backoff.Throttle
+}
+
+func (c *sweptSchema) inSweep(ctx context.Context, s *Store, tx Tx) error {
+	if !s.followsConnection() || !c.throttle.Allow(time.Minute) {
+		return nil
+	}
+	var schema string
+	err := scanRow(ctx, tx, s.dialect.currentSchema, nil, &schema)
+	if err == nil {
+		c.noted.Store(&schema)
+	}
+	return err
+}
+
+func (c *sweptSchema) isDue() bool { return c.noted.Load() != nil }
+
+func (c *sweptSchema) compare(ctx context.Context, s *Store, tx Tx) error {
+	swept := c.noted.Swap(nil)
+	if swept == nil {
+		return nil
+	}
+	var schema string
+	if err := scanRow(ctx, tx, s.dialect.currentSchema, nil, &schema); err != nil {
+		return s.wrapError("finding the schema", err)
+	}
+	if schema != *swept {
+		sqlcommon.Warn(ctx, s.logger, "sqlstore: claims are written in a schema from which this store deletes no expired ones",
+			"schema", schema, "deleting_in", *swept, "hint", "give each schema a store of its own, with WithSchema")
+	}
+	return nil
+}

@@ -116,10 +116,16 @@ const immediateRetries = 3
 
 // RetryConflicts runs a whole transaction, such as a statement that commits by itself, until it
 // ends without a conflict or ctx ends.
-func RetryConflicts(ctx context.Context, run func() error) error {
+func RetryConflicts(ctx context.Context, run func() error) error { return retry(ctx, IsConflict, run) }
+
+// RetryBusy runs a migration until it doesn't find an SQLite database locked, or ctx ends. SQLite
+// ignores the busy timeout while connections turn a new file to WAL.
+func RetryBusy(ctx context.Context, run func() error) error { return retry(ctx, sqlerr.IsBusy, run) }
+
+func retry(ctx context.Context, isPassing func(error) bool, run func() error) error {
 	for attempt := 1; ; attempt++ {
 		err := run()
-		if !IsConflict(err) {
+		if !isPassing(err) {
 			return err
 		}
 		if attempt <= immediateRetries {

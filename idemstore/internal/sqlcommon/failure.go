@@ -29,9 +29,10 @@ func IsUnavailable(cause error, lost bool) bool {
 
 // Failure is what is known after a Runner's transaction has ended with an error.
 type Failure struct {
-	Claim  idemstore.Claim
-	Cause  error
-	Stored *idemstore.Record // what a lookup of the claim found afterwards, or nil
+	Claim     idemstore.Claim
+	Cause     error
+	Stored    *idemstore.Record // what a lookup of the claim found afterwards, or nil
+	LookupErr error             // why that lookup has failed, or nil
 
 	CommitSent  bool // the work succeeded, and the server wasn't heard to refuse the COMMIT
 	Unavailable bool // the work began, and then the database or the connection went away
@@ -56,6 +57,8 @@ func (f Failure) Resolve(ctx context.Context) (*idemstore.Record, error) {
 		return nil, fmt.Errorf("%w: %w", idemstore.ErrUnknown, f.Cause)
 	case f.Unavailable:
 		return nil, fmt.Errorf("%w: %w", errConnectionLost, f.Cause)
+	case f.LookupErr != nil && errors.Is(f.Cause, idemstore.ErrRunning):
+		return nil, fmt.Errorf("%w, or done, but its claim can't be read: %s", f.Cause, f.LookupErr.Error())
 	}
 	return nil, f.Cause
 }

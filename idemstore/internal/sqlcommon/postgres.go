@@ -53,7 +53,25 @@ const (
 	PostgresIdleTimeout = `set_config('idle_in_transaction_session_timeout', coalesce(nullif(
 		current_setting('idle_in_transaction_session_timeout'), '0'), '1min'), true)`
 
-	// PostgresSweep deletes at most [SweepSize] expired claims, and waits for no transaction.
+	// PostgresOldestExpired is the query of [SweepCursor.Advance], with the position as $1.
+	PostgresOldestExpired = `SELECT (extract(epoch FROM coalesce(oldest, now())) * 1000000)::bigint, oldest IS NOT NULL
+		FROM (SELECT (SELECT expires_at ` + postgresExpired + ` LIMIT 1) AS oldest) expired`
+
+	// PostgresSweepByAddress deletes at most [SweepSize] expired claims from the position $1 on, and
+	// waits for no transaction. It doesn't read the primary key, which may be far larger than memory.
+	// A ctid is unique only within a partition. IS TRUE keeps the planner from making a join of that.
+	PostgresSweepByAddress = `WITH expired AS (SELECT tableoid, ctid ` + postgresExpired + ` LIMIT 1000 FOR UPDATE SKIP LOCKED)
+		DELETE FROM CLAIMS WHERE ctid = ANY (ARRAY(SELECT ctid FROM expired)) AND ((tableoid, ctid) IN (TABLE expired)) IS TRUE`
+
+	// PostgresSweepByID does the same for a view, which has no ctid.
+	PostgresSweepByID = `DELETE FROM CLAIMS WHERE id IN (SELECT id ` + postgresExpired + ` LIMIT 1000 FOR UPDATE SKIP LOCKED)`
+
+	// The subqueries hide the bounds from the planner, which would look for the index's first live
+	// entry to estimate them.
+	postgresExpired = `FROM CLAIMS WHERE expires_at BETWEEN (SELECT timestamptz 'epoch' + $1::bigint * interval '1 microsecond')
+		AND (SELECT now()) ORDER BY expires_at`
+
+	// PostgresSweep is used only by earlier releases of the stores.
 	PostgresSweep = `DELETE FROM CLAIMS WHERE id IN (SELECT id FROM CLAIMS WHERE expires_at <= now()
 		ORDER BY expires_at LIMIT 1000 FOR UPDATE SKIP LOCKED)`
 

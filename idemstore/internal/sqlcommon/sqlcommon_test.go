@@ -13,6 +13,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/backoff"
 )
 
 func TestBatchesAreRecordedInOneOrder(t *testing.T) {
@@ -52,6 +53,22 @@ func TestSweeperWarnsOnceAndNotAtShutdown(t *testing.T) {
 		s.sweep(1)
 		assert.Equal(t, want, warnings, text)
 	}
+}
+
+func TestSweepCursorGoesOnAndStartsOver(t *testing.T) {
+	var c SweepCursor
+	advance := func(to int64, err error) (from int64) {
+		_, _, _ = c.Advance(func(position int64) (int64, bool, error) {
+			from = position
+			return to, true, err
+		})
+		return from
+	}
+	assert.EqualValues(t, 0, advance(5, nil))
+	assert.EqualValues(t, 5, advance(9, nil))
+	c.rewinds = backoff.Throttle{} // an hour later
+	assert.EqualValues(t, 0, advance(0, context.DeadlineExceeded))
+	assert.EqualValues(t, 9, advance(12, nil), "a search from the start that takes too long stops no deletion")
 }
 
 // TestUnknownCommit: an enclosing ClaimFirst runs the work again only if a claim makes that safe.

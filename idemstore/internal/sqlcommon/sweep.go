@@ -16,6 +16,7 @@ const (
 	// claimsPerSweep lets deletion be ten times as fast as writing, so that it catches up.
 	claimsPerSweep = 100
 	warnInterval   = time.Minute
+	rewindInterval = time.Hour
 )
 
 // Sweeper deletes expired claims in the background as new ones are written.
@@ -56,4 +57,45 @@ func (s *Sweeper) sweep(rounds int) {
 // isPoolClosed recognizes a service that is shutting down. database/sql doesn't export its error.
 func isPoolClosed(err error) bool {
 	return strings.HasSuffix(err.Error(), "sql: database is closed") || strings.HasSuffix(err.Error(), "closed pool")
+}
+
+// SweepCursor is where the deletion of expired claims goes on. The index on expires_at keeps the
+// entries of deleted claims until a vacuum, so a search from its start would read all of them.
+//
+// A claim can appear behind the cursor if it expires before its commit, or if the clock is set back.
+// So the search starts over once an hour.
+type SweepCursor struct {
+	position atomic.Int64 // microseconds since 1970
+	rewinds  backoff.Throttle
+}
+
+// Advance moves the cursor to the oldest expired claim, and reports whether there is one. oldest
+// returns when the first claim from a position on has expired, or else the present time.
+func (c *SweepCursor) Advance(oldest func(from int64) (position int64, found bool, err error)) (position int64, found bool, err error) {
+	from := c.position.Load()
+	if c.rewinds.Allow(rewindInterval) {
+		from = 0
+	}
+	if position, found, err = oldest(from); err == nil {
+		c.position.Store(position)
+	}
+	return position, found, err
+}
+
+// Fallback chooses between a fast statement and one that any table or view accepts.
+type Fallback struct{ needed atomic.Bool }
+
+// Run calls run with the fast statement, unless the server has refused that and accepted the other.
+func (f *Fallback) Run(fast, other string, run func(statement string) (int64, error)) (int64, error) {
+	if !f.needed.Load() {
+		n, err := run(fast)
+		if err == nil || other == "" || !isSchemaError(err) && SQLState(err) != notSupported {
+			return n, err
+		}
+	}
+	n, err := run(other)
+	if err == nil {
+		f.needed.Store(true)
+	}
+	return n, err
 }

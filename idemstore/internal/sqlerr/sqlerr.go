@@ -68,6 +68,8 @@ const (
 // conflict, that may leave its own transaction open.
 func IsLockTimeout(err error) bool {
 	number := MySQLNumber(err)
-	return SQLState(err) == lockNotAvailable || number == mysqlLockTimeout || number == mysqlLockNoWait ||
-		err != nil && strings.Contains(err.Error(), sqliteBusy)
+	return SQLState(err) == lockNotAvailable || number == mysqlLockTimeout || number == mysqlLockNoWait || IsBusy(err)
 }
+
+// IsBusy reports whether SQLite has found its database locked.
+func IsBusy(err error) bool { return err != nil && strings.Contains(err.Error(), sqliteBusy) }

@@ -38,14 +38,19 @@ func (t *Table) Fetch(ctx context.Context, scan idemoutbox.Scan) (idemoutbox.Pag
 	if scan.Retries {
 		choose = t.chooseRetries
 	}
-	p := newPage(scan)
-	if err := choose(ctx, p); err != nil {
-		return idemoutbox.Page{}, err
+	for {
+		p := newPage(scan)
+		if err := choose(ctx, p); err != nil {
+			return idemoutbox.Page{}, err
+		}
+		records, err := t.load(ctx, slices.Collect(maps.Keys(p.chosen)))
+		records = slices.DeleteFunc(records, func(rec idemoutbox.Record) bool { return rec.Stamp != p.chosen[rec.Seq] })
+		if err == nil && len(records) == 0 && len(p.chosen) > 0 {
+			continue // they were deleted meanwhile, and an empty page would say that their keys have no more
+		}
+		setPositions(records)
+		return idemoutbox.Page{Records: records, Next: p.next}, err
 	}
-	records, err := t.load(ctx, slices.Collect(maps.Keys(p.chosen)))
-	records = slices.DeleteFunc(records, func(rec idemoutbox.Record) bool { return rec.Stamp != p.chosen[rec.Seq] })
-	setPositions(records)
-	return idemoutbox.Page{Records: records, Next: p.next}, err
 }
 
 func setPositions(records []idemoutbox.Record) {
@@ -95,6 +100,11 @@ func (t *Table) chooseNew(ctx context.Context, p *page) error {
 func (t *Table) chooseRuns(ctx context.Context, p *page, wanted []int64) error {
 	lanes, depth := p.planRuns(wanted)
 	if depth < 2 {
+		return nil
+	}
+	// If the page has all keys, runs only save fetches. Without LATERAL each is a SELECT of its own, and
+	// three of those cost about as much as a fetch.
+	if hasAll := p.After == 0 && p.next == 0; hasAll && t.dialect != PostgreSQL && len(lanes) > 3*(p.Limit/len(lanes)) {
 		return nil
 	}
 	// One statement reads each run from its start, and whether it is blocked. Going on from a head

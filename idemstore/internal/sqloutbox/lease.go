@@ -9,7 +9,7 @@ import (
 func (t *Table) Acquire(ctx context.Context, token string, ttl time.Duration) (bool, error) {
 	const (
 		verb        = "acquire the lease"
-		isAvailable = "(token = @token OR expires_at <= {now})"
+		isAvailable = "(token IN (@token, '') OR expires_at <= {now})" // a released lease is free, whatever the clock says
 	)
 	p := params{"token": token, "micros": ttl.Microseconds()}
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"time"
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
@@ -18,6 +19,12 @@ func (t *Table) Migrate(ctx context.Context) error {
 	if err := idemoutbox.ValidateName(t.name); err != nil {
 		return err
 	}
+	patience, cancel := context.WithTimeout(ctx, time.Duration(t.timeout.OrDeadline(ctx)))
+	defer cancel()
+	return sqlcommon.RetryBusy(patience, func() error { return t.migrate(ctx) })
+}
+
+func (t *Table) migrate(ctx context.Context) error {
 	var createErr error
 	for attempt := 0; ; attempt++ {
 		verifyErr := t.verify(ctx)

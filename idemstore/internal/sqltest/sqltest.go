@@ -55,6 +55,9 @@ func Run(t *testing.T, open func(*testing.T) *Subject) {
 		"LargeBatch":         (*Subject).checkLargeBatch,
 		"OverlappingBatches": (*Subject).checkOverlappingBatches,
 		"Sweep":              (*Subject).checkSweep,
+		"SweepOfPartitions":  (*Subject).checkSweepOfPartitions,
+		"SweepOfAView":       (*Subject).checkSweepOfAView,
+		"ClaimIsWrittenOnce": (*Subject).checkClaimIsWrittenOnce,
 		"WrongTable":         (*Subject).checkWrongTable,
 
 		"MessageThatCostsItsConnection":   (*Subject).checkMessageThatCostsItsConnection,

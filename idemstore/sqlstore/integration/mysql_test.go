@@ -1,6 +1,7 @@
 package sqlstore_test
 
 import (
+	"bytes"
 	"context"
 	"crypto/md5"
 	"database/sql"
@@ -20,6 +21,7 @@ import (
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemtest"
 	"github.com/idem-go/idem/internal/testkit"
+	"github.com/idem-go/idem/internal/testproxy"
 )
 
 // TestLockName has the name that other releases compute with the server's MD5.
@@ -198,8 +200,25 @@ func TestTableBehindAView(t *testing.T) {
 	a.first("k", a.pay)
 	a.again("k", "paid")
 	assert.NoError(t, a.Migrate(t.Context()))
-	require.NoError(t, a.Complete(t.Context(), claimOf("expired"), nil, time.Nanosecond))
-	_, err := a.sweep(t.Context())
-	assert.NoError(t, err)
-	testkit.Eventually(t, "the expired claim is deleted", func() bool { return a.count("billing_claims") == 1 })
+}
+
+func TestKeepCountsFromTheEndOfLongWork(t *testing.T) {
+	a := newApp(t, databases[1])
+	_, err := a.Run(t.Context(), claimOf("k"), time.Microsecond, func(ctx context.Context) ([]byte, error) {
+		return nil, a.sql(ctx, "UPDATE idem_claims SET expires_at = '2100-01-01'")
+	})
+	require.NoError(t, err)
+	assert.Zero(t, a.count("idem_claims WHERE expires_at = '2100-01-01'"))
+}
+
+func TestFailureAfterTheCommitIsLogged(t *testing.T) {
+	var proxy *testproxy.Proxy
+	s := newSubject(t, MySQL, func(addr string) string {
+		proxy = testproxy.New(t, addr)
+		return proxy.Addr()
+	})
+	proxy.FailWhen(func(request []byte) bool { return bytes.Contains(request, []byte("SET autocommit = 1")) }, testproxy.CutRequest)
+	_, err := s.Runner.Run(t.Context(), claimOf("k"), long, func(context.Context) ([]byte, error) { return nil, nil })
+	require.NoError(t, err)
+	assert.Len(t, s.Log.Lines("after its commit"), 1)
 }

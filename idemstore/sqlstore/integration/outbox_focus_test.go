@@ -102,7 +102,13 @@ func TestOutboxFetchesTheMostRunsAtOnce(t *testing.T) {
 			msgs = append(msgs, idemoutbox.Message{Topic: "t", Key: fmt.Sprint(i)})
 		}
 		commitMessages(t, db, outbox, slices.Repeat(msgs, 5)...)
-		require.Len(t, fetch(t, outbox, idemoutbox.Scan{Limit: 1000, MaxBytes: 1 << 20, Focus: focus}).Records, 4*249)
+		scan, depth := idemoutbox.Scan{Limit: 1000, MaxBytes: 1 << 20, Focus: focus}, 1
+		if d.name == "PostgreSQL" {
+			depth = 4
+		}
+		require.Len(t, fetch(t, outbox, scan).Records, depth*249, "runs where they save time")
+		scan.After = math.MaxInt64
+		require.Len(t, fetch(t, outbox, scan).Records, 4*249, "runs of keys that the scan has passed")
 	})
 }
 

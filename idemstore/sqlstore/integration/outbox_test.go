@@ -142,6 +142,38 @@ func TestOutboxOnMySQLReadsAPageNotTheBacklog(t *testing.T) {
 	}
 }
 
+func TestOutboxLeaseIsFreeAfterTheClockIsSetBack(t *testing.T) {
+	each(t, func(t *testing.T, d database) {
+		a := newApp(t, d)
+		outbox := migratedOutbox(t, a.db, d.dialect)
+		acquire := func(token string) bool {
+			held, err := outbox.Acquire(t.Context(), token, time.Hour)
+			require.NoError(t, err)
+			return held
+		}
+		require.True(t, acquire("old"))
+		require.NoError(t, outbox.Release(t.Context(), "old"))
+		a.must("UPDATE idem_outbox_leases SET expires_at = '2100-01-01'") // on SQLite, text is above any number
+		require.True(t, acquire("new"))
+		require.False(t, acquire("third"))
+	})
+}
+
+// The relay deletes the messages that the drain's own Fetch has chosen.
+func TestOutboxDrainEndsWithTheLastMessage(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, d database) {
+		a := newApp(t, d)
+		outbox := migratedOutbox(t, a.db, d.dialect)
+		commitMessages(t, a.db, outbox, keyed(strings.Repeat("a ", 100))...)
+		stopped, stop := context.WithCancel(t.Context())
+		stop()
+		relay := &idemoutbox.Relay{Store: outbox, Publisher: confirmAll, Drain: testkit.Patience, BatchSize: 1, PollInterval: time.Millisecond}
+		require.NoError(t, relay.Run(stopped))
+		require.Zero(t, a.count("idem_outbox"))
+	})
+}
+
 func TestOutboxMigrate(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, d database) {

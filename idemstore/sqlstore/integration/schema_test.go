@@ -148,6 +148,40 @@ func TestASwitchedSchemaIsNamedAsTheCause(t *testing.T) {
 	}
 }
 
+// Expired claims are deleted through the pool, which doesn't follow a transaction to a tenant's schema.
+func TestClaimsThatAreNeverDeletedAreLogged(t *testing.T) {
+	for i, use := range []string{"SET LOCAL search_path = ", "USE "} {
+		t.Run(databases[i].name, func(t *testing.T) {
+			a, other := newApp(t, databases[i]), newApp(t, databases[i])
+			a.db.SetMaxIdleConns(0) // USE outlasts its transaction
+			current := []string{"SELECT current_schema()", "SELECT DATABASE()"}[i]
+			var home, tenant string
+			require.NoError(t, errors.Join(a.db.QueryRowContext(t.Context(), current).Scan(&home), other.db.QueryRowContext(t.Context(), current).Scan(&tenant)))
+			for schema, warnings := range map[string]int{home: 0, tenant: 2} {
+				var log testkit.Log
+				newStore := func() *Store {
+					a.Store = New(a.db, a.dialect, WithLogger(log.Logger()))
+					_, err := a.sweep(t.Context())
+					require.NoError(t, err)
+					return a.Store
+				}
+				begin := wrapped(a.db, func(tx Tx) Tx {
+					assert.NoError(t, execScript(t.Context(), tx, use+schema))
+					return tx
+				})
+				a.Runner = newStore().InTx(begin)
+				a.first("k", func(context.Context) ([]byte, error) { return nil, nil })
+				store := newStore()
+				require.NoError(t, begin(t.Context(), func(ctx context.Context, tx Tx) error {
+					_, err := store.First(ctx, tx, "billing", idem.ID("m"))
+					return err
+				}))
+				assert.Len(t, log.Lines("deletes no expired ones", schema), warnings)
+			}
+		})
+	}
+}
+
 // While a query's rows are open, the statements of other goroutines break the connection.
 func TestEnqueueSendsNoQueryInTheCallersTransaction(t *testing.T) {
 	db := openPostgres(t)

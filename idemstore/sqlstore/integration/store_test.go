@@ -1,6 +1,9 @@
 package sqlstore_test
 
 import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -14,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"modernc.org/sqlite"
 
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/idemstore"
@@ -92,6 +96,37 @@ func TestManyNodesMigrate(t *testing.T) {
 		_, err := New(db, d.dialect).Claim(t.Context(), claimOf("k"), long)
 		require.NoError(t, err)
 	})
+}
+
+// SQLite doesn't wait for its busy timeout where several connections turn a new file to WAL.
+func TestMigrateWaitsForABusySQLite(t *testing.T) {
+	for name, migrate := range map[string]func(*sql.DB) error{
+		"claims": func(db *sql.DB) error { return New(db, SQLite).Migrate(t.Context()) },
+		"outbox": func(db *sql.DB) error { return NewOutbox(db, SQLite, "billing").Migrate(t.Context()) },
+	} {
+		path := filepath.Join(t.TempDir(), "test.db")
+		other := openFile(t, path, nil)
+		other.SetMaxOpenConns(1)
+		require.NoError(t, execScript(t.Context(), other, "BEGIN EXCLUSIVE"))
+		busy := &busyFile{path: path, free: func() { assert.NoError(t, execScript(t.Context(), other, "ROLLBACK")) }}
+		assert.NoError(t, migrate(closed(t, sql.OpenDB(busy))), name)
+	}
+}
+
+// busyFile connects to a locked file, which it frees at the eighth attempt.
+type busyFile struct {
+	path     string
+	free     func()
+	attempts int
+}
+
+func (*busyFile) Driver() driver.Driver { return &sqlite.Driver{} }
+
+func (f *busyFile) Connect(context.Context) (driver.Conn, error) {
+	if f.attempts++; f.attempts == 8 {
+		f.free()
+	}
+	return f.Driver().Open("file:" + f.path + "?_journal_mode=wal")
 }
 
 func TestMissingTableIsNamed(t *testing.T) {
