@@ -14,6 +14,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestBatchesAreRecordedInOneOrder(t *testing.T) {
@@ -53,6 +54,31 @@ func TestSweeperWarnsOnceAndNotAtShutdown(t *testing.T) {
 		s.sweep(1)
 		assert.Equal(t, want, warnings, text)
 	}
+}
+
+func TestSweeperThatFallsBehindGetsHelpAndWarns(t *testing.T) {
+	results, warnings := make(chan int64), make(chan error, 1)
+	s := Sweeper{
+		Delete: func(context.Context) (int64, error) { return <-results, nil },
+		Warn:   func(_ context.Context, err error) { warnings <- err },
+	}
+	write := func(n int) (running int) {
+		for range n / claimsPerSweep {
+			s.Wrote(claimsPerSweep)
+		}
+		return int(s.running.Load())
+	}
+	assert.Equal(t, 1, write(lagPerSweep/2))
+	assert.Equal(t, 2, write(lagPerSweep))
+	assert.Equal(t, maxSweeps, write(20*lagPerSweep))
+	results <- SweepSize
+	require.ErrorContains(t, testkit.Receive(t, "a warning", warnings), "new ones come faster")
+	for range maxSweeps - 1 {
+		results <- 0
+	}
+	testkit.Eventually(t, "the deletions end", func() bool { return s.running.Load() == 0 })
+	assert.Equal(t, 1, write(lagPerSweep/2), "after it has caught up")
+	close(results)
 }
 
 func TestSweepCursorGoesOnAndStartsOver(t *testing.T) {

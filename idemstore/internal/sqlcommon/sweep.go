@@ -2,6 +2,7 @@ package sqlcommon
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"strings"
 	"sync/atomic"
@@ -15,6 +16,11 @@ const (
 	SweepSize = 1000
 	// claimsPerSweep lets deletion be ten times as fast as writing, so that it catches up.
 	claimsPerSweep = 100
+	// Each lagPerSweep claims by which deletion is behind let one more run at once. Where each row costs
+	// a read from disk, as on MySQL, a single one can't keep up with several writers.
+	lagPerSweep = 10 * SweepSize
+	maxSweeps   = 4
+
 	warnInterval   = time.Minute
 	rewindInterval = time.Hour
 )
@@ -23,10 +29,11 @@ const (
 type Sweeper struct {
 	// Delete deletes at most SweepSize expired claims.
 	Delete func(context.Context) (deleted int64, err error)
-	// Warn reports a failure of Delete, at most once a minute.
+	// Warn reports a failure of Delete, or that it falls behind, at most once a minute.
 	Warn func(context.Context, error)
 
-	running  atomic.Bool
+	running  atomic.Int64
+	lag      atomic.Int64 // claims written less those deleted, since no expired one was left
 	warnings backoff.Throttle
 }
 
@@ -34,13 +41,16 @@ type Sweeper struct {
 // processes do their share.
 func (s *Sweeper) Wrote(n int) {
 	rounds := (n + rand.N(claimsPerSweep)) / claimsPerSweep
-	if rounds > 0 && s.running.CompareAndSwap(false, true) {
-		go s.sweep(rounds)
+	allowed := min(1+s.lag.Add(int64(n))/lagPerSweep, maxSweeps)
+	if running := s.running.Load(); rounds > 0 && running < allowed && s.running.CompareAndSwap(running, running+1) {
+		go func() {
+			defer s.running.Add(-1)
+			s.sweep(rounds)
+		}()
 	}
 }
 
 func (s *Sweeper) sweep(rounds int) {
-	defer s.running.Store(false)
 	ctx, cancel := Detach(context.Background())
 	defer cancel()
 	for range rounds {
@@ -49,7 +59,14 @@ func (s *Sweeper) sweep(rounds int) {
 			s.Warn(ctx, err)
 		}
 		if err != nil || deleted < SweepSize {
+			s.lag.Store(0)
 			return
+		}
+		switch lag := s.lag.Add(-deleted); {
+		case lag < 0:
+			s.lag.Store(0)
+		case lag > 2*maxSweeps*lagPerSweep && s.warnings.Allow(warnInterval):
+			s.Warn(ctx, fmt.Errorf("new ones come faster, by %d so far; see docs/sizing.md", lag))
 		}
 	}
 }
