@@ -10,8 +10,8 @@ import (
 
 // Filter selects the dead letters that meet all of its conditions. The zero Filter selects all.
 type Filter struct {
-	// IDs selects the dead letters that have one of these as their ID or MessageID. A slice that
-	// is empty but not nil is an error, since it is more likely to mean none than all.
+	// IDs selects the dead letters that have one of these as their ID, MessageID or ReadID. A slice
+	// that is empty but not nil is an error, since it is more likely to mean none than all.
 	IDs []string
 
 	// Origin selects the dead letters with this origin, or with one that goes on after it with "/"
@@ -39,7 +39,7 @@ func (f Filter) Validate() error {
 func (f Filter) Match(l Letter) bool { return f.matchOrigin(l.Origin) && f.matchID(l) }
 
 func (f Filter) matchID(l Letter) bool {
-	return f.IDs == nil || slices.Contains(f.IDs, l.ID) || slices.Contains(f.IDs, l.MessageID)
+	return f.IDs == nil || slices.ContainsFunc(f.IDs, l.HasID)
 }
 
 func (f Filter) matchOrigin(origin string) bool {

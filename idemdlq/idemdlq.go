@@ -52,6 +52,11 @@ type Letter struct {
 	// consumer groups reject a message, their dead letters have the same MessageID.
 	MessageID string
 
+	// ReadID is the id that the rejecting consumer read with WithID or WithIDFrom, if that isn't the
+	// MessageID or the default id. It is recorded only if it is printable text of up to 1,000 bytes,
+	// and the dead letter has room for it.
+	ReadID string
+
 	// Origin is where the message was rejected. It begins with the queue, topic or stream. Details
 	// follow after "/" or "@", as in "orders/billing@17".
 	Origin string
@@ -64,4 +69,13 @@ type Letter struct {
 	// repeated header it has one value. A redrive moves the originals.
 	Headers map[string]string
 	Body    []byte
+
+	// Properties has the rest of the message as text: Kafka's "key", JetStream's "subject", SQS's
+	// "group_id", or the properties of AMQP, such as "content_type".
+	Properties map[string]string
+}
+
+// HasID reports whether id is the dead letter's ID, MessageID or ReadID.
+func (l Letter) HasID(id string) bool {
+	return id != "" && (id == l.ID || id == l.MessageID || id == l.ReadID)
 }

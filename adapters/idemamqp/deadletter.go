@@ -21,10 +21,10 @@ const (
 const userIDHeader = "idem-user-id"
 
 // publishDeadLetter returns nil once the dead-letter queue has the message.
-func (c *consumer) publishDeadLetter(ctx context.Context, msg *amqp.Delivery, cause error) error {
+func (c *consumer) publishDeadLetter(ctx context.Context, msg *amqp.Delivery, cause error, readID string) error {
 	letter := republish(msg, *c.deadLetterQueue)
 	letter.noteRoute(msg.Exchange, msg.RoutingKey)
-	letter.notes = append(letter.notes, deathNotes(c.queue, adapter.ErrorText(cause))...)
+	letter.notes = append(letter.notes, deathNotes(c.queue, adapter.ErrorText(cause), readID)...)
 	c.deadLetters.send(ctx, letter)
 	if letter.err != nil {
 		return fmt.Errorf("idemamqp: publishing to the dead-letter queue %q: %w", *c.deadLetterQueue, letter.err)
@@ -32,8 +32,10 @@ func (c *consumer) publishDeadLetter(ctx context.Context, msg *amqp.Delivery, ca
 	return nil
 }
 
-func deathNotes(origin, errorText string) []adapter.Header {
-	return []adapter.Header{{Name: adapter.OriginHeader, Value: origin}, {Name: adapter.ErrorHeader, Value: errorText}}
+func deathNotes(origin, errorText, readID string) []adapter.Header {
+	return []adapter.Header{
+		{Name: adapter.OriginHeader, Value: origin}, {Name: adapter.ErrorHeader, Value: errorText}, {Name: adapter.ReadIDHeader, Value: readID},
+	}
 }
 
 // republish returns msg for another queue. It is persistent and doesn't expire, since it will be

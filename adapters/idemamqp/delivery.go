@@ -75,12 +75,13 @@ func (d *Delivery) Reject(ctx context.Context, cause error) error {
 	if !d.HasDeadLetters() {
 		return d.settle(idem.Reject, true)
 	}
+	readID := adapter.ReadID(d.readIdentity, d.msg.MessageId)
 	return d.settlement.Settle(idem.Reject, func() error {
 		if d.Lost() {
 			return amqp.ErrClosed
 		}
 		c := d.session.consumer
-		switch err := c.publishDeadLetter(ctx, &d.msg, cause); {
+		switch err := c.publishDeadLetter(ctx, &d.msg, cause, readID); {
 		case errors.Is(err, errBlocked) && c.hasDeadLetterExchange():
 			c.warnOfAlarm(err)
 			return d.session.settle(d, settlement{tag: d.msg.DeliveryTag, outcome: idem.Reject, failed: true})

@@ -18,13 +18,27 @@ type deadLetter struct {
 
 func newDeadLetter(msg *amqp.Delivery) *deadLetter {
 	l := &deadLetter{Letter: adapter.NewLetter(msg.MessageId, headerTexts(msg.Headers), msg.Body), msg: msg}
-	l.MessageID = msg.MessageId
+	l.MessageID, l.Properties = msg.MessageId, propertyTexts(msg)
 	if l.ID == "" {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q %s", l.Headers, l.Body))
 		l.ID = fmt.Sprintf("sha256:%x", sum[:12])
 	}
 	l.describeDeath()
 	return l
+}
+
+func propertyTexts(msg *amqp.Delivery) map[string]string {
+	texts := adapter.Properties(map[string]string{
+		"content_type": msg.ContentType, "content_encoding": msg.ContentEncoding, "correlation_id": msg.CorrelationId,
+		"reply_to": msg.ReplyTo, "type": msg.Type, "user_id": msg.UserId, "app_id": msg.AppId,
+	})
+	if msg.Priority != 0 {
+		texts["priority"] = fmt.Sprint(msg.Priority)
+	}
+	if !msg.Timestamp.IsZero() {
+		texts["timestamp"] = msg.Timestamp.UTC().Format(time.RFC3339)
+	}
+	return texts
 }
 
 func headerTexts(headers amqp.Table) map[string]string {

@@ -15,11 +15,15 @@ type idFunc func(*Delivery) (string, error)
 
 // Identity returns the id of the message, with the name of the queue as its destination.
 func (d *Delivery) Identity() (identity idem.Identity, _ error) {
+	if d.id != nil && d.redeliveries > 0 {
+		defer func() { d.noteIdentity(identity.ID) }()
+	}
+	return d.readIdentity()
+}
+
+func (d *Delivery) readIdentity() (idem.Identity, error) {
 	if d.id == nil {
 		return idem.IDAt(d.msg.MessageId, d.queue), nil
-	}
-	if d.redeliveries > 0 {
-		defer func() { d.noteIdentity(identity.ID) }()
 	}
 	id, err := d.id(d)
 	return idem.IDAt(id, d.queue), err

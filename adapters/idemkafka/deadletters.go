@@ -132,7 +132,7 @@ func newLetter(r *kgo.Record) idemdlq.Letter {
 		headers[h.Key] = string(h.Value)
 	}
 	letter := adapter.NewLetter(letterID(r), headers, r.Value)
-	letter.Time = r.Timestamp
+	letter.Time, letter.Properties = r.Timestamp, adapter.Properties(map[string]string{"key": string(r.Key)})
 	return letter
 }
 

@@ -80,6 +80,11 @@ func (d *Delivery) defaultID() string {
 		}
 		d.warnOfInheritedID()
 	}
+	return d.positionID()
+}
+
+func (d *Delivery) positionID() string {
+	r, topic := d.record, d.part.topic
 	// A position from another topic keeps that topic's name, since this one may have the same.
 	if first := firstPosition(r, topic); first != "" {
 		return strings.TrimPrefix(first, topic+"/")

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/internal/adapter"
 )
 
@@ -72,15 +73,25 @@ func isCompacted(ctx context.Context, client *kgo.Client, topic string) bool {
 
 func (d *Delivery) writeDeadLetter(ctx context.Context, cause error) error {
 	s, forms := d.source, d.deadLetters(cause)
+	explained := forms[0]
+	if id := d.readID(); id != "" {
+		withID := *explained
+		withID.Headers = append(slices.Clip(explained.Headers), newHeader(adapter.ReadIDHeader, id))
+		forms = slices.Insert(forms, 0, &withID)
+	}
 	written, err := writeFullest(ctx, s.producer.write, forms)
 	if err != nil {
 		return fmt.Errorf("writing to %q: %w", s.deadLetters, err)
 	}
-	if written != forms[0] {
+	if written != forms[0] && written != explained {
 		s.log(slog.LevelWarn, "idemkafka: a dead letter had no room for all of its origin and error",
 			"record", d.String(), "error", cause, "has_first_id", header(written, adapter.FirstIDHeader) != "")
 	}
 	return nil
+}
+
+func (d *Delivery) readID() string {
+	return adapter.ReadID(d.Identity, header(d.record, idemoutbox.IDHeader), d.positionID())
 }
 
 // deadLetters returns the forms of the record's dead letter, the fullest first. The last one is no

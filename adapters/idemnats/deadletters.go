@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -122,11 +123,17 @@ func (c *cursor) next(ctx context.Context) bool {
 			return false
 		}
 		c.sequence, c.msg, c.letter = msg.Sequence+1, msg, newLetter(c.info.Config.Name, msg)
+		c.letter.Properties = map[string]string{"subject": c.subject()}
 		if c.filter.Match(c.letter) {
 			return true
 		}
 	}
 	return false
+}
+
+// subject returns the one under which the origin had stored the current dead letter's message.
+func (c *cursor) subject() string {
+	return strings.TrimPrefix(c.msg.Subject, strings.TrimSuffix(c.subjects, ">"))
 }
 
 // delete removes the current dead letter. It returns false if somebody else has done that.

@@ -134,13 +134,13 @@ func (d *Delivery) nak(ctx context.Context, delay time.Duration) error {
 // Reject moves the message to the dead letters of [WithDeadLetterPrefix], or drops it with
 // [WithTerm]. Without either it returns an error.
 func (d *Delivery) Reject(ctx context.Context, cause error) error {
-	reason := adapter.ErrorText(cause)
+	reason, readID := adapter.ErrorText(cause), adapter.ReadID(d.Identity, messageID(d.Msg()))
 	return d.wrapError("term", d.settle(ctx, idem.Reject, func() error {
 		if !d.source.canReject() {
 			return errNoDeadLetters
 		}
 		if d.source.deadLetters != nil {
-			if err := d.source.deadLetters.add(ctx, d, reason); err != nil {
+			if err := d.source.deadLetters.add(ctx, d, reason, readID); err != nil {
 				return err
 			}
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -32,7 +31,9 @@ func Redrive(ctx context.Context, js jetstream.JetStream, prefix string) (moved 
 //
 // The dead letter stays, and the error wraps [idemdlq.ErrRefused], if a subject transform can't be
 // reversed, a subject mapping takes the message past its consumer, or the user may not read the
-// consumed stream to find that out.
+// consumed stream to find that out. It also stays if its subject doesn't lead to the stream and the
+// consumer that rejected it, as when the prefix lacks a token. That can't be checked for a stream
+// with sources or a mirror, or for a dead letter that had no room for its origin.
 //
 // Redrive can reverse a stream's own transform if that only adds, moves or partitions tokens, but
 // no transform of a source or mirror. A client can't see the server's mappings, so Redrive reads
@@ -60,7 +61,7 @@ func (l *DeadLetters) redrive(ctx context.Context, filter idemdlq.Filter, progre
 	if c.info.Config.DenyDelete {
 		return 0, fmt.Errorf("%w: stream %q has DenyDelete, and must allow deletes", idemdlq.ErrRefused, c.info.Config.Name)
 	}
-	routes := &router{js: l.js, allowUnverified: l.allowUnverified, views: make(map[string]streamView)}
+	routes := &router{js: l.js, allowUnverified: l.allowUnverified, views: map[string]streamView{}, consumers: map[origin]jetstream.ConsumerConfig{}}
 	for !filter.LimitReached(moved) && c.next(ctx) {
 		deleted, err := l.move(ctx, c, routes)
 		if err != nil {
@@ -77,7 +78,7 @@ func (l *DeadLetters) redrive(ctx context.Context, filter idemdlq.Filter, progre
 
 func (l *DeadLetters) move(ctx context.Context, c *cursor, routes *router) (deleted bool, _ error) {
 	from := originOf(c.letter)
-	to, err := routes.find(ctx, from, strings.TrimPrefix(c.msg.Subject, l.prefix+"."))
+	to, err := routes.find(ctx, from, c.subject())
 	if err != nil {
 		return false, err
 	}

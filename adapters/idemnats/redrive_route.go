@@ -35,6 +35,7 @@ type router struct {
 	js              jetstream.JetStream
 	allowUnverified bool
 	views           map[string]streamView
+	consumers       map[origin]jetstream.ConsumerConfig
 }
 
 // find returns the route for a message that its origin had stored under this subject.
@@ -45,6 +46,9 @@ func (r *router) find(ctx context.Context, from origin, stored string) (route, e
 	}
 	config := view.config
 	if subject, ok := inputSubject(config, stored); ok {
+		if !selects(r.consumer(ctx, view, from), stored) {
+			return route{}, astray(from, stored)
+		}
 		return route{subject: subject, stored: stored, direct: true}, nil
 	}
 	for _, t := range transforms(config) {
@@ -57,6 +61,10 @@ func (r *router) find(ctx context.Context, from origin, stored string) (route, e
 	name, err := r.js.StreamNameBySubject(ctx, stored)
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) { // another domain may have it
 		return route{}, err
+	}
+	takesOnlyPublishes := config.Name != "" && config.Mirror == nil && len(config.Sources) == 0
+	if name != from.stream && (takesOnlyPublishes || view.missing && name != "") {
+		return route{}, astray(from, stored)
 	}
 	if view, err = r.view(ctx, name); err != nil {
 		return route{}, err
@@ -72,6 +80,11 @@ func (r *router) find(ctx context.Context, from origin, stored string) (route, e
 		return route{subject: stored, direct: true}, nil
 	}
 	return route{}, irreversible(name, *config.SubjectTransform, stored)
+}
+
+func astray(from origin, stored string) error {
+	return fmt.Errorf("%w: it would be published to %q, which doesn't lead to its origin %s/%s; the prefix must be all of that consumer's",
+		idemdlq.ErrRefused, stored, from.stream, from.consumer)
 }
 
 func irreversible(stream string, t jetstream.SubjectTransformConfig, stored string) error {

@@ -110,6 +110,33 @@ func TestRedriveThroughASubjectMapping(t *testing.T) {
 	}
 }
 
+// With too short a prefix, its last token would become the first of the subject.
+func TestRedriveKeepsALetterThatWouldMissItsOrigin(t *testing.T) {
+	t.Parallel()
+	for _, taker := range []string{"another stream", "its own stream, past the consumer"} {
+		t.Run(taker, func(t *testing.T) {
+			q, token := newQueue(t), testkit.Name()
+			stream := q.stream
+			if taker == "another stream" {
+				stream = newQueue(t).stream
+			} else {
+				require.NoError(t, q.stream.DeleteConsumer(t.Context(), consumerName))
+				q.config.FilterSubject = q.name
+			}
+			q.updateStream(stream, func(c *jetstream.StreamConfig) { c.Subjects = append(c.Subjects, token+".>") })
+			q.configure(q.config)
+			dead, _ := q.createDeadLetters()
+			s := q.source(WithDeadLetterPrefix(q.deadPrefix() + "." + token))
+			q.publish("a")
+			require.NoError(t, q.next(s).Reject(t.Context(), errHandler))
+
+			_, err := Redrive(t.Context(), q.js, q.deadPrefix())
+			require.ErrorIs(t, err, idemdlq.ErrRefused)
+			require.Equal(t, 1, q.length(dead))
+		})
+	}
+}
+
 func TestRedriveOfALetterThatIsOlderThanTheSubjectTransform(t *testing.T) {
 	t.Parallel()
 	q := newClusterQueue(t)

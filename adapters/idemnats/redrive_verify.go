@@ -16,10 +16,11 @@ import (
 	"github.com/idem-go/idem/internal/logging"
 )
 
-// streamView is what a redrive can see of a stream. It is zero if the stream doesn't exist.
+// streamView is what a redrive can see of a stream.
 type streamView struct {
 	config   jetstream.StreamConfig
 	messages jetstream.Stream // nil if they can't be read
+	missing  bool
 }
 
 // view looks a stream up, once for each redrive.
@@ -31,7 +32,9 @@ func (r *router) view(ctx context.Context, name string) (streamView, error) {
 	view, err := openView(ctx, r.js, name)
 	denied := errors.Is(err, nats.ErrPermissionViolation) || errors.Is(err, nats.ErrNoResponders) // or not imported
 	switch {
-	case err == nil, errors.Is(err, jetstream.ErrStreamNotFound), errors.Is(err, jetstream.ErrInvalidStreamName):
+	case errors.Is(err, jetstream.ErrStreamNotFound):
+		view.missing = true
+	case err == nil, errors.Is(err, jetstream.ErrInvalidStreamName):
 	case !denied:
 		return view, fmt.Errorf("reading stream %q: %w", name, err)
 	case r.allowUnverified:
@@ -59,6 +62,22 @@ func openView(ctx context.Context, js jetstream.JetStream, name string) (streamV
 		return streamView{config: config}, cmp.Or(context.Cause(ctx), err)
 	}
 	return streamView{config: config, messages: stream}, nil
+}
+
+// consumer looks an origin's consumer up, once for each redrive. One that is deleted, or that the
+// user may not see, has no filter.
+func (r *router) consumer(ctx context.Context, view streamView, from origin) jetstream.ConsumerConfig {
+	config, known := r.consumers[from]
+	if known || view.messages == nil {
+		return config
+	}
+	ctx, cancel := untilDenied(ctx, r.js.Conn(), ".CONSUMER.INFO."+from.stream+"."+from.consumer)
+	defer cancel()
+	if consumer, err := view.messages.Consumer(ctx, from.consumer); err == nil {
+		config = consumer.CachedInfo().Config
+	}
+	r.consumers[from] = config
+	return config
 }
 
 // verify returns an error if a message was stored where its consumer doesn't get it. A client can't

@@ -51,7 +51,7 @@ func evicts(config jetstream.StreamConfig) bool {
 }
 
 // add returns when the stream has stored the dead letter of d.
-func (l *DeadLetters) add(ctx context.Context, d *Delivery, reason string) error {
+func (l *DeadLetters) add(ctx context.Context, d *Delivery, reason, readID string) error {
 	if d.Lost() {
 		return adapter.ErrLost
 	}
@@ -59,7 +59,7 @@ func (l *DeadLetters) add(ctx context.Context, d *Delivery, reason string) error
 		return err
 	}
 	limit := int(l.js.Conn().MaxPayload())
-	err := l.write(ctx, l.encode(d, reason, limit))
+	err := l.write(ctx, l.encode(d, reason, readID, limit))
 	if !isTooLarge(err) {
 		return err
 	}
@@ -70,7 +70,7 @@ func (l *DeadLetters) add(ctx context.Context, d *Delivery, reason string) error
 	if size := int(stream.CachedInfo().Config.MaxMsgSize); size > 0 {
 		limit = min(limit, size)
 	}
-	return l.write(ctx, l.encode(d, reason, limit))
+	return l.write(ctx, l.encode(d, reason, readID, limit))
 }
 
 // write prefers a second dead letter to waiting until the stream forgets an id that it has refused.
@@ -85,7 +85,7 @@ func (l *DeadLetters) write(ctx context.Context, letter *nats.Msg) error {
 
 // encode returns the dead letter of d, with those of idem's headers that fit into limit bytes. The
 // message's subject is kept in that of the dead letter, where it doesn't count for any size limit.
-func (l *DeadLetters) encode(d *Delivery, reason string, limit int) *nats.Msg {
+func (l *DeadLetters) encode(d *Delivery, reason, readID string, limit int) *nats.Msg {
 	msg := &nats.Msg{Subject: l.prefix + "." + d.msg.Subject(), Header: publisherHeaders(d.msg.Headers()), Data: d.msg.Data()}
 	var optional []adapter.Header
 	if id := d.Header(jetstream.MsgIDHeader); id != "" {
@@ -99,6 +99,7 @@ func (l *DeadLetters) encode(d *Delivery, reason string, limit int) *nats.Msg {
 		adapter.Header{Name: adapter.ErrorHeader, Value: reason},
 		// With an id of its own, a rejection that is repeated leaves one dead letter.
 		adapter.Header{Name: jetstream.MsgIDHeader, Value: d.source.name + "@" + position(d.meta)},
+		adapter.Header{Name: adapter.ReadIDHeader, Value: readID},
 	)
 	used := max(payloadSize(msg)-len(msg.Data), headerBlockOverhead)
 	room := min(limit-len(msg.Data), maxHeaderBlock) - used

@@ -28,15 +28,20 @@ func takeFirstID(stream string, msg redis.XMessage) (_ redis.XMessage, id string
 }
 
 // withFirstID returns the publisher's fields, and the one that gives them this id in this stream.
-func (e entry) withFirstID(stream, id string) []string {
-	return append(e.publisherFields(), adapter.FirstIDHeader, adapter.EncodeFirstID(id, stream, content(e.message())))
+// It adds readID unless that is empty.
+func (e entry) withFirstID(stream, id, readID string) []string {
+	e.fields = e.publisherFields()
+	if readID != "" {
+		e.fields = append(e.fields, adapter.ReadIDHeader, readID)
+	}
+	return append(e.fields, adapter.FirstIDHeader, adapter.EncodeFirstID(id, stream, content(e.message())))
 }
 
 // content stands for the body, which an entry doesn't have. Its checksum is stored in entries, so
-// its format must never change.
+// its format must never change. It covers idem-read-id, which earlier releases take for a publisher's field.
 func content(msg redis.XMessage) (text []byte) {
 	for _, name := range slices.Sorted(maps.Keys(msg.Values)) {
-		if isPublisherField(name) {
+		if isPublisherField(name) || name == adapter.ReadIDHeader {
 			value := fmt.Sprint(msg.Values[name])
 			text = fmt.Appendf(text, "%d:%s%d:%s", len(name), name, len(value), value)
 		}

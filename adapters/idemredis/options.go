@@ -80,9 +80,9 @@ func Field(name string) func(redis.XMessage) string {
 }
 
 // WithDeadLetterStream moves rejected messages to this stream. A dead letter has the fields
-// of its message, and idem-first-id, idem-origin, idem-deliveries and idem-error. It is added before
-// the message is acknowledged, so a failure in between can leave two of them. [DeadLetters] lists
-// them and moves them back.
+// of its message, and idem-first-id, idem-origin, idem-deliveries, idem-error and idem-read-id. It is
+// added before the message is acknowledged, so a failure in between can leave two of them.
+// [DeadLetters] lists them and moves them back.
 //
 // Without this option Run refuses a Receiver with MaxAttempts, and a message that the handler
 // rejects is retried.

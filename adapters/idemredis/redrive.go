@@ -94,7 +94,7 @@ func (r *redrive) move(ctx context.Context, letter entry) (bool, error) {
 	// The end of ctx must not leave the message in both streams.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout+2*r.wait.timeout)
 	defer cancel()
-	fields := letter.withFirstID(r.to, r.firstID(letter))
+	fields := letter.withFirstID(r.to, r.firstID(letter), "")
 
 	if !r.scriptRefused {
 		moved, err := moveScript.Run(ctx, r.client, []string{r.from, r.to}, append([]string{letter.id}, fields...)).Bool()

@@ -9,6 +9,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/internal/adapter"
 )
 
@@ -24,6 +25,7 @@ func (d *Delivery) Reject(ctx context.Context, cause error) error {
 	if cause != nil {
 		reason = cause.Error()
 	}
+	readID := adapter.ReadID(d.Identity, d.firstID, d.Header(idemoutbox.IDHeader))
 	return d.settle(ctx, idem.Reject, func(ctx context.Context) error {
 		switch {
 		case !d.HasDeadLetters():
@@ -32,14 +34,14 @@ func (d *Delivery) Reject(ctx context.Context, cause error) error {
 			return errClaimed
 		}
 		// Two calls, since in a cluster the streams may be on different nodes.
-		if err := adapter.Call(ctx, func() error { return d.addDeadLetter(ctx, reason) }); err != nil {
+		if err := adapter.Call(ctx, func() error { return d.addDeadLetter(ctx, reason, readID) }); err != nil {
 			return err
 		}
 		return d.ack(ctx)
 	})
 }
 
-func (d *Delivery) addDeadLetter(ctx context.Context, reason string) error {
+func (d *Delivery) addDeadLetter(ctx context.Context, reason, readID string) error {
 	if d.deadLettered.Load() {
 		return nil
 	}
@@ -48,7 +50,7 @@ func (d *Delivery) addDeadLetter(ctx context.Context, reason string) error {
 	if err != nil {
 		return err
 	}
-	fields := append(original.withFirstID(s.stream, d.firstID),
+	fields := append(original.withFirstID(s.stream, d.firstID, readID),
 		adapter.OriginHeader, s.name()+"@"+d.msg.ID,
 		adapter.DeliveriesHeader, strconv.FormatInt(d.count, 10))
 	if reason != "" {

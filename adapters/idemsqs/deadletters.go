@@ -97,5 +97,6 @@ func newLetter(msg types.Message) idemdlq.Letter {
 	}
 	letter := adapter.NewLetter(messageID(msg), headers, bodyBytes(msg))
 	letter.Origin, letter.Time = origin(msg), sentAt(msg)
+	letter.Properties = adapter.Properties(map[string]string{"group_id": groupID(msg)})
 	return letter
 }

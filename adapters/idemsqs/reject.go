@@ -12,7 +12,7 @@ const shortErrorText = 100
 
 // sendDeadLetter sends the message with as much of an explanation as SQS takes. It finds that out
 // by trying, since reading the queue's size limit would need another IAM permission.
-func (d *Delivery) sendDeadLetter(ctx context.Context, cause error) error {
+func (d *Delivery) sendDeadLetter(ctx context.Context, cause error, readID string) error {
 	// The message isn't extended during this call. It must still be here for another attempt.
 	ctx, cancel := context.WithTimeout(ctx, d.source.visibility/2)
 	defer cancel()
@@ -23,7 +23,13 @@ func (d *Delivery) sendDeadLetter(ctx context.Context, cause error) error {
 		deliveries = adapter.Header{Name: adapter.DeliveriesHeader, Value: strconv.Itoa(d.deliveries())}
 		err        error
 	)
-	for _, explanation := range [][]adapter.Header{{reason, origin, deliveries}, {short, origin}, nil} {
+	explanations := [][]adapter.Header{
+		{reason, origin, deliveries, {Name: adapter.ReadIDHeader, Value: readID}}, {reason, origin, deliveries}, {short, origin}, nil,
+	}
+	if readID == "" {
+		explanations = explanations[1:]
+	}
+	for _, explanation := range explanations {
 		in := forwarded(d.msg, d.source.deadLetters)
 		for _, h := range explanation {
 			if h.Value != "" && len(in.MessageAttributes) < maxAttributes {

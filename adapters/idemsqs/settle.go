@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/adapter"
 )
 
 const maxRejectDelay = 15 * time.Minute
@@ -66,6 +68,7 @@ func (d *Delivery) withdraw(ctx context.Context) {
 // twice as long each time, up to 15 minutes, until the policy's maxReceiveCount is reached.
 func (d *Delivery) Reject(ctx context.Context, cause error) error {
 	d.Extend(ctx) // if that is due: repeated rejections may leave no other moment for it
+	readID := adapter.ReadID(d.Identity, d.firstID, attribute(d.msg, idemoutbox.IDHeader))
 	return d.settle(ctx, idem.Reject, func() error {
 		// The group goes on in either case. If it were requeued with the message, it would reach
 		// maxReceiveCount with it, and never run.
@@ -74,7 +77,7 @@ func (d *Delivery) Reject(ctx context.Context, cause error) error {
 			return d.changeVisibility(ctx, min(maxRejectDelay, time.Second<<min(d.deliveries()-1, 10)))
 		}
 		if !d.deadLetterSent {
-			if err := d.sendDeadLetter(ctx, cause); err != nil {
+			if err := d.sendDeadLetter(ctx, cause, readID); err != nil {
 				d.chain.finished.Store(false)
 				return err
 			}

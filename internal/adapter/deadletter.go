@@ -1,9 +1,12 @@
 package adapter
 
 import (
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/idem-go/idem"
 )
 
 // The headers that describe a dead letter. A new rejection replaces them, and a redrive removes
@@ -12,6 +15,7 @@ const (
 	OriginHeader     = "idem-origin"
 	ErrorHeader      = "idem-error"
 	DeliveriesHeader = "idem-deliveries"
+	ReadIDHeader     = "idem-read-id" // only for people: no consumer takes it as an id
 )
 
 // MaxErrorText is the most bytes that [ErrorText] returns.
@@ -19,7 +23,7 @@ const MaxErrorText = 1000
 
 // IsDeadLetterHeader reports whether name is one of the headers that describe a dead letter.
 func IsDeadLetterHeader(name string) bool {
-	return name == OriginHeader || name == ErrorHeader || name == DeliveriesHeader
+	return name == OriginHeader || name == ErrorHeader || name == DeliveriesHeader || name == ReadIDHeader
 }
 
 // ErrorText returns the value of [ErrorHeader]: one line of valid, printable UTF-8, which every
@@ -29,6 +33,20 @@ func ErrorText(cause error) string {
 		return ""
 	}
 	return Shorten(strings.Map(printable, Shorten(cause.Error(), MaxErrorText)), MaxErrorText)
+}
+
+// ReadID returns the value of [ReadIDHeader] for the id that identify returns. It is "" if that is
+// among the ids that the dead letter tells anyway, or if some broker would refuse or change it.
+//
+// identify runs the user's code, whose error or panic may be the very cause of the rejection.
+func ReadID(identify func() (idem.Identity, error), known ...string) string {
+	defer func() { _ = recover() }()
+	identity, err := identify()
+	id := identity.ID
+	if err != nil || slices.Contains(known, id) || len(id) > MaxErrorText || strings.TrimSpace(strings.Map(printable, id)) != id {
+		return ""
+	}
+	return id
 }
 
 func printable(r rune) rune {

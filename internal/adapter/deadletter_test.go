@@ -7,6 +7,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem"
 )
 
 func TestFitShortensOnlyTheError(t *testing.T) {
@@ -15,6 +17,15 @@ func TestFitShortensOnlyTheError(t *testing.T) {
 	require.Equal(t, []Header{origin, {ErrorHeader, "decl"}}, Fit(43, 2, origin, reason))
 	require.Equal(t, []Header{reason}, Fit(24, 0, origin, reason))
 	require.Empty(t, Fit(-1, 0, origin, reason))
+}
+
+func TestReadIDIsRecordedOnlyWholeAndIfItIsNews(t *testing.T) {
+	for id, want := range map[string]string{
+		"order-21": "order-21", "known": "", "a\r\nb": "", " padded": "", "\xff": "", strings.Repeat("x", MaxErrorText+1): "",
+	} {
+		require.Equal(t, want, ReadID(func() (idem.Identity, error) { return idem.IDAt(id, "orders"), nil }, "known"))
+	}
+	require.Empty(t, ReadID(func() (idem.Identity, error) { panic("the cause of the rejection") }))
 }
 
 func FuzzErrorHeader(f *testing.F) {

@@ -9,11 +9,12 @@ import (
 )
 
 // NewLetter returns a dead letter with the fields that idem's headers fill. It takes over the map.
-// The adapter adds Time, and MessageID if the broker has a place of its own for it.
+// The adapter adds Time, Properties, and MessageID if the broker has a place of its own for it.
 func NewLetter(id string, headers map[string]string, body []byte) idemdlq.Letter {
 	letter := idemdlq.Letter{
 		ID:        id,
 		MessageID: headers[idemoutbox.IDHeader],
+		ReadID:    headers[ReadIDHeader],
 		Origin:    headers[OriginHeader],
 		Error:     headers[ErrorHeader],
 		Headers:   headers,
@@ -24,4 +25,10 @@ func NewLetter(id string, headers map[string]string, body []byte) idemdlq.Letter
 	}
 	maps.DeleteFunc(headers, func(name, _ string) bool { return IsDeadLetterHeader(name) || name == FirstIDHeader })
 	return letter
+}
+
+// Properties returns a map for [idemdlq.Letter.Properties], without the empty values.
+func Properties(all map[string]string) map[string]string {
+	maps.DeleteFunc(all, func(_, value string) bool { return value == "" })
+	return all
 }

@@ -13,7 +13,7 @@ func TrackIDs(filter idemdlq.Filter, progress func(idemdlq.Letter)) (tracked fun
 	missing, moved := slices.Clone(filter.IDs), 0
 	tracked = func(l idemdlq.Letter) {
 		moved++
-		missing = slices.DeleteFunc(missing, func(id string) bool { return id == l.ID || id == l.MessageID })
+		missing = slices.DeleteFunc(missing, l.HasID)
 		if progress != nil {
 			progress(l)
 		}
