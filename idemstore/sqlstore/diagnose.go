@@ -11,16 +11,16 @@ import (
 )
 
 // Diagnose returns what is wrong with the claims table: its columns and indexes, the privileges of
-// the connection's user, and a server that is read-only. It changes no data. An error means that
-// the database couldn't be examined.
+// the connection's user, a server that is read-only, and settings that lose claims or keep expired
+// ones. It changes no data. An error means that the database couldn't be examined.
 func (s *Store) Diagnose(ctx context.Context) ([]idemstore.Finding, error) {
-	return s.diagnose(ctx, s.diagnoseClaims)
+	return s.diagnose(ctx, s.diagnoseClaims, s.diagnoseSetup(claimsTable))
 }
 
 // DiagnoseOutboxes is [Store.Diagnose] for the tables of the outboxes. It also finds each outbox
-// that has no active relay, or has parked messages.
+// that has no active relay, or has messages that are parked or keep failing.
 func (s *Store) DiagnoseOutboxes(ctx context.Context) ([]idemstore.Finding, error) {
-	return s.diagnose(ctx, s.diagnoseOutboxTables, s.diagnoseRelays)
+	return s.diagnose(ctx, s.diagnoseOutboxTables, s.diagnoseRelays, s.diagnoseSetup(messagesTable, leasesTable))
 }
 
 type diagnosis func(context.Context, *findings) error
@@ -164,5 +164,27 @@ func (o *Outbox) diagnose(ctx context.Context, found *findings) error {
 			Fix:     `read their errors with "idem outbox parked", then retry or discard them`,
 		})
 	}
+	return o.diagnoseFailing(ctx, found)
+}
+
+// A failing message is reported from this age, or after so many attempts. Before, it may be a hiccup.
+const (
+	stuckAge      = time.Minute
+	stuckAttempts = 10
+)
+
+func (o *Outbox) diagnoseFailing(ctx context.Context, found *findings) error {
+	oldest, err := o.table.Failing(ctx, 0, 1)
+	if len(oldest) == 0 || oldest[0].Age < stuckAge && oldest[0].Attempts < stuckAttempts {
+		return err
+	}
+	rec := oldest[0]
+	found.add(idemstore.Finding{
+		Kind:    idemstore.FindingFailing,
+		Warning: true,
+		Problem: fmt.Sprintf("the outbox %q has failed to publish the seq %d to %q for %v: %s",
+			o.Name(), rec.Seq, rec.Topic, rec.Age.Round(time.Second), rec.LastError),
+		Fix: `fix what the error names; "idem outbox failing" lists all such messages`,
+	})
 	return nil
 }

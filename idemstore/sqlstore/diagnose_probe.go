@@ -50,7 +50,7 @@ func (s *Store) probe(ctx context.Context, t probedTable, found *findings) error
 				Fix:     fmt.Sprintf(`check the names of the database and the schema; "idem migrate %s" creates the table`, t.part),
 			})
 			return nil
-		case isMissingColumn(err):
+		case isMissingColumn(err), sqlcommon.MySQLNumber(err) == mysqlNoDefault:
 			found.add(s.schemaFinding(t, err.Error()))
 			return nil
 		case isDenied(err):
@@ -87,6 +87,7 @@ const (
 	mysqlNoSuchColumn   = 1054
 	mysqlTableDenied    = 1142
 	mysqlColumnDenied   = 1143
+	mysqlNoDefault      = 1364
 )
 
 func isDenied(err error) bool {

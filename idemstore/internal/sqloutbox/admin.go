@@ -8,7 +8,10 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 )
 
-const isParked = "outbox = @outbox AND state = 'parked'"
+const (
+	isParked  = "outbox = @outbox AND state = 'parked'"
+	isFailing = "outbox = @outbox AND state = 'retrying'"
+)
 
 // Stats implements idemoutbox.Admin.
 func (t *Table) Stats(ctx context.Context) (idemoutbox.Stats, error) {
@@ -29,18 +32,25 @@ func (t *Table) Stats(ctx context.Context) (idemoutbox.Stats, error) {
 
 // Parked implements idemoutbox.Admin.
 func (t *Table) Parked(ctx context.Context, after int64, limit int) ([]idemoutbox.Record, error) {
-	seqs, err := t.parkedSeqs(ctx, after, limit)
+	return t.list(ctx, isParked, after, limit)
+}
+
+// Failing is Parked for the messages that the relay retries.
+func (t *Table) Failing(ctx context.Context, after int64, limit int) ([]idemoutbox.Record, error) {
+	return t.list(ctx, isFailing, after, limit)
+}
+
+func (t *Table) list(ctx context.Context, condition string, after int64, limit int) ([]idemoutbox.Record, error) {
+	seqs, err := t.listSeqs(ctx, condition, after, limit)
 	if err != nil {
 		return nil, err
 	}
 	return t.load(ctx, seqs)
 }
 
-func (t *Table) parkedSeqs(ctx context.Context, after int64, limit int) ([]int64, error) {
-	const (
-		verb = "list parked messages"
-		text = "SELECT seq FROM {idem_outbox} {by lane} WHERE " + isParked + " AND seq > @after ORDER BY seq LIMIT @limit"
-	)
+func (t *Table) listSeqs(ctx context.Context, condition string, after int64, limit int) ([]int64, error) {
+	const verb = "list messages"
+	text := "SELECT seq FROM {idem_outbox} {by lane} WHERE " + condition + " AND seq > @after ORDER BY seq LIMIT @limit"
 	if limit < 1 {
 		return nil, t.wrapError(verb, fmt.Errorf("the limit is %d, but must be at least 1", limit))
 	}
@@ -56,6 +66,11 @@ func (t *Table) Retry(ctx context.Context, seqs ...int64) (int64, error) {
 // Discard implements idemoutbox.Admin.
 func (t *Table) Discard(ctx context.Context, seqs ...int64) (int64, error) {
 	return t.execOnSeqs(ctx, "discard", "{delete} WHERE {in seqs} AND "+isParked, seqs)
+}
+
+// DiscardFailing is Discard for the messages that the relay retries.
+func (t *Table) DiscardFailing(ctx context.Context, seqs ...int64) (int64, error) {
+	return t.execOnSeqs(ctx, "discard", "{delete} WHERE {in seqs} AND "+isFailing, seqs)
 }
 
 // execOnSeqs runs text for any number of seqs, and returns the number of affected rows.

@@ -9,29 +9,38 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 )
 
-// The index doesn't have parked messages in the order of seq, so each page reads all their entries.
+// The index doesn't have failed messages in the order of seq, so each page reads all their entries.
 // Hence the pages of seqs are long. The messages themselves may be large, and come a few at a time.
 const (
-	parkedSeqsPerPage = 100_000
-	parkedPerLoad     = 100
+	seqsPerPage    = 100_000
+	recordsPerLoad = 100
 )
 
 // AllParked implements idemoutbox.Inspector.
 func (t *Table) AllParked(ctx context.Context) iter.Seq2[idemoutbox.Record, error] {
+	return t.all(ctx, isParked)
+}
+
+// AllFailing is AllParked for the messages that the relay retries.
+func (t *Table) AllFailing(ctx context.Context) iter.Seq2[idemoutbox.Record, error] {
+	return t.all(ctx, isFailing)
+}
+
+func (t *Table) all(ctx context.Context, condition string) iter.Seq2[idemoutbox.Record, error] {
 	return func(yield func(idemoutbox.Record, error) bool) {
-		if err := t.visitParked(ctx, func(rec idemoutbox.Record) bool { return yield(rec, nil) }); err != nil {
+		if err := t.visit(ctx, condition, func(rec idemoutbox.Record) bool { return yield(rec, nil) }); err != nil {
 			yield(idemoutbox.Record{}, err)
 		}
 	}
 }
 
-func (t *Table) visitParked(ctx context.Context, visit func(idemoutbox.Record) (more bool)) error {
+func (t *Table) visit(ctx context.Context, condition string, visit func(idemoutbox.Record) (more bool)) error {
 	for after := int64(0); ; {
-		seqs, err := t.parkedSeqs(ctx, after, parkedSeqsPerPage)
+		seqs, err := t.listSeqs(ctx, condition, after, seqsPerPage)
 		if len(seqs) == 0 {
 			return err
 		}
-		for chunk := range slices.Chunk(seqs, parkedPerLoad) {
+		for chunk := range slices.Chunk(seqs, recordsPerLoad) {
 			records, err := t.load(ctx, chunk)
 			if err != nil {
 				return err

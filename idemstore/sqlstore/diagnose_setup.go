@@ -1,0 +1,140 @@
+package sqlstore
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"slices"
+
+	"github.com/idem-go/idem/idemstore"
+)
+
+// setupCheck finds a fault that the statements of a probe don't run into, since they touch no row.
+// It only reads. A trial INSERT would use up a seq, wait for locks, and stay in a MyISAM table.
+type setupCheck struct {
+	kind   idemstore.FindingKind
+	tables []string // nil: all
+	// queries has, by dialect, a query with a row for each fault: a detail for the problem, and
+	// whether the store is sure to fail. A set-up that may work gets only a warning.
+	queries      map[string]string
+	problem, fix string
+}
+
+const (
+	pgIsTable    = "c.oid = to_regclass(@qualified::text)"
+	mysqlIsTable = "table_schema = COALESCE(NULLIF(@schema, ''), DATABASE()) AND table_name = @table"
+
+	// leftOut is true of the columns that Enqueue, or the insert of a lease, leaves to the database.
+	leftOut = `NOT IN ('outbox', 'id', 'topic', 'msg_key', 'headers', 'body', 'size', 'lane', 'created_at', 'token', 'expires_at')`
+)
+
+var setupChecks = []setupCheck{{
+	kind: idemstore.FindingSchema,
+	queries: map[string]string{
+		"PostgreSQL": `SELECT 'is UNLOGGED', false FROM pg_class c WHERE relpersistence = 'u' AND ` + pgIsTable,
+		"MySQL": `SELECT CONCAT('has the engine ', engine), false FROM information_schema.tables JOIN information_schema.engines USING (engine)
+			WHERE transactions = 'NO' AND ` + mysqlIsTable,
+	},
+	problem: "the table %s, so a crash or a rollback loses or repeats work",
+	fix:     "ALTER TABLE with SET LOGGED on PostgreSQL, or with ENGINE = InnoDB on MySQL",
+}, {
+	kind: idemstore.FindingPermission,
+	queries: map[string]string{"PostgreSQL": `SELECT current_user::text, true FROM pg_class c WHERE ` + pgIsTable + `
+		AND row_security_active(c.oid) AND NOT EXISTS (SELECT FROM pg_policy, unnest(polroles) role
+			WHERE polrelid = c.oid AND polpermissive AND CASE WHEN role = 0 THEN true ELSE pg_has_role(role, 'USAGE') END)`},
+	problem: "row security is on, and no policy lets %s read or write a row",
+	fix:     "CREATE POLICY for this user, or ALTER TABLE with DISABLE ROW LEVEL SECURITY",
+}, {
+	kind:   idemstore.FindingSchema,
+	tables: []string{messagesTable.name, leasesTable.name},
+	// A trigger may fill the column. MySQL may hide its triggers, but MariaDB refuses the probe too.
+	queries: map[string]string{
+		"PostgreSQL": `SELECT attname::text, NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal)
+			FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_type t ON t.oid = atttypid
+			WHERE ` + pgIsTable + ` AND relkind IN ('r', 'p') AND attnum > 0 AND NOT attisdropped AND attname ` + leftOut + `
+			AND (attnotnull OR attname = 'seq') AND NOT atthasdef AND attidentity = '' AND typdefault IS NULL`,
+		"MySQL": `SELECT column_name, false FROM information_schema.columns JOIN information_schema.tables USING (table_schema, table_name)
+			WHERE ` + mysqlIsTable + ` AND table_type = 'BASE TABLE' AND column_name ` + leftOut + `
+			AND is_nullable = 'NO' AND column_default IS NULL AND extra = '' AND data_type <> 'enum'`,
+		"SQLite": `SELECT name, "notnull" FROM pragma_table_info(@table, NULLIF(@schema, '')) WHERE name ` + leftOut + `
+			AND ("notnull" OR name = 'seq') AND dflt_value IS NULL AND NOT (pk = 1 AND upper(type) = 'INTEGER')`,
+	},
+	problem: "the column %s needs a value, but has no default or identity, and idem doesn't write it",
+	fix:     `give it a default, or alter the table to match what "idem schema outbox" prints`,
+}, {
+	kind:   idemstore.FindingSchema,
+	tables: []string{messagesTable.name},
+	queries: map[string]string{"PostgreSQL": `SELECT seqcache::text, false FROM pg_sequence
+		WHERE seqcache > 1 AND seqrelid = to_regclass(pg_get_serial_sequence(@qualified::text, 'seq'))`},
+	problem: "the sequence of seq has CACHE %s, so messages of one key are published out of order",
+	fix:     "ALTER SEQUENCE with CACHE 1",
+}, {
+	kind:   idemstore.FindingCopies,
+	tables: []string{messagesTable.name},
+	queries: map[string]string{
+		"PostgreSQL": `SELECT min(nspname::text), false FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+			WHERE @schema::text = '' AND relname = 'idem_outbox' AND relkind IN ('r', 'p') AND NOT ` + pgIsTable + ` HAVING count(*) > 0`,
+		"MySQL": `SELECT MIN(table_schema), false FROM information_schema.tables
+			WHERE @schema = '' AND table_name = 'idem_outbox' AND table_schema <> DATABASE() HAVING COUNT(*) > 0`,
+	},
+	problem: "other schemas have the table too, such as %q, and work that switches to one enqueues there, where no relay may read",
+	fix:     "give the service WithSchema, and this command --schema; check each copy with --schema too",
+}, {
+	kind:    idemstore.FindingSetting,
+	tables:  []string{claimsTable.name},
+	queries: map[string]string{"MySQL": `SELECT @@binlog_format, false FROM DUAL WHERE @@log_bin AND @@sql_log_bin AND @@binlog_format = 'STATEMENT'`},
+	problem: "binlog_format is %s, with which the server refuses to delete expired claims",
+	fix:     "set binlog_format to ROW or MIXED",
+}, {
+	kind:   idemstore.FindingExpired,
+	tables: []string{claimsTable.name},
+	queries: map[string]string{
+		"PostgreSQL": `SELECT extract(day FROM now() - min(expires_at))::text, false FROM CLAIMS HAVING min(expires_at) < now() - interval '1 day'`,
+		"MySQL":      `SELECT TIMESTAMPDIFF(DAY, MIN(expires_at), NOW), false FROM CLAIMS HAVING MIN(expires_at) < NOW - INTERVAL 1 DAY`,
+		"SQLite":     `SELECT days, false FROM (SELECT (NOW - min(expires_at)) / 86400000 AS days FROM CLAIMS) WHERE days > 0`,
+	},
+	problem: "expired claims aren't deleted: the oldest expired %s d ago",
+	fix:     `nothing, if few claims are written, since writes trigger the deletion; else look for "expired claims can't be deleted" in the log`,
+}}
+
+func (s *Store) diagnoseSetup(tables ...probedTable) diagnosis {
+	return func(ctx context.Context, found *findings) error {
+		// The tables may be unreadable, or lack the index that keeps a query short.
+		if found.has(idemstore.FindingNoTable, idemstore.FindingSchema, idemstore.FindingPermission) {
+			return nil
+		}
+		for _, t := range tables {
+			for _, check := range setupChecks {
+				if check.tables == nil || slices.Contains(check.tables, t.name) {
+					s.runCheck(ctx, check, t.name, found)
+				}
+			}
+		}
+		return ctx.Err()
+	}
+}
+
+// runCheck only warns of its own failure: a compatible server may have other catalogs.
+func (s *Store) runCheck(ctx context.Context, check setupCheck, table string, found *findings) {
+	query, ok := check.queries[s.dialect.name]
+	if !ok {
+		return
+	}
+	stmt, qualified := s.compile(query), s.qualify(table)
+	err := scanRows(ctx, s.db, stmt.text, stmt.args(values{"schema": s.schema, "table": table, "qualified": qualified}), func(rows *sql.Rows) error {
+		var detail string
+		var fails bool
+		if err := rows.Scan(&detail, &fails); err != nil {
+			return err
+		}
+		found.add(idemstore.Finding{Kind: check.kind, Warning: !fails, Problem: qualified + ": " + fmt.Sprintf(check.problem, detail), Fix: check.fix})
+		return nil
+	})
+	if err != nil {
+		found.add(idemstore.Finding{
+			Kind: idemstore.FindingUnchecked, Warning: true,
+			Problem: fmt.Sprintf("%s: a check of the set-up has failed: %v", qualified, err),
+			Fix:     `compare the table with what "idem schema" prints`,
+		})
+	}
+}
