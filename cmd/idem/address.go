@@ -19,13 +19,16 @@ import (
 
 const connectTimeout = 10 * time.Second
 
-const urlsHelp = `Stores, for --store or IDEM_STORE:
+const urlsHelp = `The service's own URL or DSN works, with the parameters of its Go client.
 
-  postgres://USER:PASSWORD@HOST:5432/DATABASE   also libpq's parameters, PGPASSWORD and ~/.pgpass
-  mysql://USER:PASSWORD@HOST:3306/DATABASE      also the parameters of go-sql-driver/mysql
+Stores, for --store or IDEM_STORE:
+
+  postgres://USER:PASSWORD@HOST:5432/DATABASE   or host=HOST dbname=DATABASE; also PGPASSWORD and ~/.pgpass
+  mysql://USER:PASSWORD@HOST:3306/DATABASE      or USER:PASSWORD@tcp(HOST)/DATABASE, or @unix(SOCKET)
   sqlite:PATH
-  redis://USER:PASSWORD@HOST:6379/0             ?cluster=true, or ?master_name=NAME for sentinels,
-                                                with sentinel_password=PASSWORD if they have one
+  redis://USER:PASSWORD@HOST:6379/0             or unix://SOCKET; ?cluster=true; ?master_name=NAME for
+                                                sentinels, with sentinel_password=PASSWORD. With ?username
+                                                or ?password, USER and PASSWORD are the sentinels'
 
 Brokers, for --broker or IDEM_BROKER:
 
@@ -44,16 +47,21 @@ TLS, for all but SQLite and SQS. Each of these turns it on, and so do amqps:// a
   ?tls_ca=FILE                    or with these
   ?tls_cert=FILE&tls_key=FILE     present a client certificate
 
+A parameter for TLS that the client doesn't know, such as ssl-mode, is refused before any login.
+
 Percent-encode the characters / ? # % in a password, and @ in a parameter. Other users of a machine
 can see a command line, so a URL with a password belongs in the variable.`
 
-// address is a URL of --store or --broker. Unlike a url.URL it may have several hosts.
+// address is a URL of --store or --broker. Unlike a url.URL it may have several hosts. The command
+// takes its own parameters out, and leaves the others to the client's parser.
 type address struct {
 	scheme         string
 	user, password string
 	hosts          []string // each with or without a port
 	path           string   // without the first slash; for SQLite, the file
 	params         url.Values
+	dsn            string     // in place of the above, the text in a database driver's own format
+	others         []*address // the further URLs of a list of NATS servers
 }
 
 // addressFrom parses the value of a flag, or else of its variable.
@@ -64,7 +72,7 @@ func addressFrom(flag, value, variable string) (*address, error) {
 		}
 		flag = variable
 	}
-	addr, err := parseAddress(value)
+	addr, err := parseAddress(strings.TrimSpace(value))
 	if err != nil {
 		return nil, exitErrorf(exitUsage, "%s: %w; see idem help urls", flag, err)
 	}
@@ -73,8 +81,12 @@ func addressFrom(flag, value, variable string) (*address, error) {
 
 var (
 	schemePattern = regexp.MustCompile(`^[a-z][a-z0-9]*$`)
-	hostPattern   = regexp.MustCompile(`^(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::(\d{1,5}))?$`)
+	hostPattern   = regexp.MustCompile(`^(?:[\w.-]+|%2[Ff][\w.%-]+|\[[0-9A-Fa-f:.]+\])(?::(\d{1,5}))?$`)
 	paramPattern  = regexp.MustCompile(`^[\w.-]+=`)
+	postgresDSN   = regexp.MustCompile(`(?s)^(\w+\s*=.*\s)?(host|service)\s*=`)
+	mysqlDSN      = regexp.MustCompile(`(?s)^(?:mysql://)?((?:.*@)?(?:tcp|unix)\([^)]+\)/.*)`)
+	natsList      = regexp.MustCompile(`,\s*((?:nats|tls|wss?)://)`)
+	tlsParam      = regexp.MustCompile(`(?i)^[\w-]*(ssl|tls)[\w-]*$`)
 )
 
 // parseAddress never quotes the text in an error: in a malformed URL any part may be the password.
@@ -88,9 +100,34 @@ func parseAddress(text string) (*address, error) {
 		}
 		return &address{scheme: "sqlite", path: file}, nil
 	}
+	if postgresDSN.MatchString(text) {
+		return &address{scheme: "postgres", dsn: text}, nil
+	}
+	if match := mysqlDSN.FindStringSubmatch(text); match != nil {
+		return &address{scheme: "mysql", dsn: match[1]}, nil
+	}
+	var list []*address
+	for one := range strings.SplitSeq(natsList.ReplaceAllString(text, "\x00$1"), "\x00") {
+		addr, err := parseURL(one)
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, addr)
+		maps.Copy(list[0].params, addr.params)
+	}
+	if len(list) > 1 {
+		if brokers[list[0].scheme] != jetStream {
+			return nil, errors.New("only NATS takes a list of URLs")
+		}
+		list[0].others = list[1:]
+	}
+	return list[0], nil
+}
+
+func parseURL(text string) (*address, error) {
 	scheme, rest, ok := strings.Cut(text, "://")
 	if !ok || !schemePattern.MatchString(scheme) {
-		return nil, errors.New("the URL must begin with a scheme, such as postgres:// or kafka://")
+		return nil, errors.New("the URL must begin with a scheme, such as postgres:// or kafka://, or be a DSN with a host")
 	}
 	addr := &address{scheme: scheme}
 	if at := strings.LastIndex(rest, "@"); at >= 0 {
@@ -101,7 +138,7 @@ func parseAddress(text string) (*address, error) {
 	}
 	rest, query, _ := strings.Cut(rest, "?")
 	hosts, path, _ := strings.Cut(rest, "/")
-	if err := cmp.Or(addr.parseHosts(hosts), addr.parseParams(query)); err != nil {
+	if err := cmp.Or(addr.parseParams(query), addr.parseHosts(hosts)); err != nil {
 		return nil, err
 	}
 	var err error
@@ -124,12 +161,15 @@ func (a *address) parseUser(text string) error {
 
 func (a *address) parseHosts(text string) error {
 	if text == "" {
+		if a.scheme == "unix" || strings.HasPrefix(a.scheme, "postgres") && (a.params.Has("host") || a.params.Has("service")) {
+			return nil
+		}
 		return errors.New("the URL has no host, and there is no default")
 	}
 	a.hosts = strings.Split(text, ",")
 	for _, host := range a.hosts {
 		match := hostPattern.FindStringSubmatch(host)
-		if match == nil {
+		if match == nil || host[0] == '%' && !strings.HasPrefix(a.scheme, "postgres") || host[0] == '[' && !isHost(host) {
 			return errors.New("each host of the URL must be NAME or NAME:PORT")
 		}
 		if port, _ := strconv.Atoi(match[1]); match[1] != "" && (port < 1 || port > 65535) {
@@ -137,6 +177,12 @@ func (a *address) parseHosts(text string) error {
 		}
 	}
 	return nil
+}
+
+// isHost keeps a client's parser from failing with an error that quotes the whole URL.
+func isHost(text string) bool {
+	_, err := url.Parse("//" + text)
+	return err == nil
 }
 
 func (a *address) parseParams(query string) error {
@@ -147,13 +193,14 @@ func (a *address) parseParams(query string) error {
 	for param := range strings.SplitSeq(query, "&") {
 		name, escaped, _ := strings.Cut(param, "=")
 		value, err := url.PathUnescape(escaped)
-		if err != nil || !paramPattern.MatchString(param) || a.params.Has(name) {
+		repeated := a.params.Has(name) && name != "addr" && name != "auth_mechanism"
+		if err != nil || !paramPattern.MatchString(param) || repeated {
 			return errors.New("each parameter of the URL must be NAME=VALUE, percent-encoded, and stand once")
 		}
 		if value == "" { // a script's unset variable must not turn off TLS, or select another server
 			return errors.New("a parameter of the URL has no value")
 		}
-		a.params.Set(name, value)
+		a.params.Add(name, value)
 	}
 	return nil
 }
@@ -173,12 +220,26 @@ func (a *address) takeBool(name string) (bool, error) {
 	return value == "true", nil
 }
 
-// checkAllTaken refuses the remaining parameters. A mistyped one could leave a connection without TLS.
-func (a *address) checkAllTaken() error {
-	if len(a.params) == 0 {
-		return nil
+// checkParams refuses the remaining parameters, but for these. A mistyped one could leave a connection
+// without TLS.
+func (a *address) checkParams(known ...string) error {
+	for _, name := range slices.Sorted(maps.Keys(a.params)) {
+		if !slices.Contains(known, name) {
+			return exitErrorf(exitUsage, "%s:// has no parameter %q; see idem help urls", a.scheme, name)
+		}
 	}
-	return exitErrorf(exitUsage, "%s:// has no parameter %q; see idem help urls", a.scheme, slices.Sorted(maps.Keys(a.params))[0])
+	return nil
+}
+
+// checkVariables refuses a request for TLS among the parameters that a database driver doesn't know.
+// It would log in without TLS, and then try to set a variable of that name.
+func checkVariables(variables map[string]string, instead string) error {
+	for _, name := range slices.Sorted(maps.Keys(variables)) {
+		if tlsParam.MatchString(name) {
+			return exitErrorf(exitUsage, "the driver has no parameter %q; for TLS use %s", name, instead)
+		}
+	}
+	return nil
 }
 
 func (a *address) checkOneHost() error {
@@ -195,8 +256,21 @@ func (a *address) checkNoPath() error {
 	return nil
 }
 
-// query returns the remaining parameters for a driver's own parser.
-func (a *address) query() string { return strings.ReplaceAll(a.params.Encode(), "+", "%20") }
+// query returns the remaining parameters for a client's own parser. MySQL's doesn't decode a list.
+func (a *address) query() string {
+	return strings.NewReplacer("+", "%20", "%2C", ",").Replace(a.params.Encode())
+}
+
+// userinfo returns nil if the URL has none.
+func (a *address) userinfo() *url.Userinfo {
+	switch {
+	case a.password != "":
+		return url.UserPassword(a.user, a.password)
+	case a.user != "":
+		return url.User(a.user)
+	}
+	return nil
+}
 
 // hostPorts returns the hosts, each with a port.
 func (a *address) hostPorts(defaultPort string) []string {
@@ -216,12 +290,16 @@ type tlsParams struct {
 }
 
 func (a *address) takeTLSParams() (tlsParams, error) {
-	enabled, err := a.takeBool("tls")
+	var enabled bool
+	var err error
+	if value := a.params.Get("tls"); a.scheme != "mysql" || value == "true" || value == "false" { // MySQL's driver has more
+		enabled, err = a.takeBool("tls")
+	}
 	p := tlsParams{ca: a.take("tls_ca"), cert: a.take("tls_cert"), key: a.take("tls_key")}
 	if (p.cert == "") != (p.key == "") {
 		return p, exitErrorf(exitUsage, "the URL must have both tls_cert and tls_key, or neither")
 	}
-	p.enabled = enabled || p.ca != "" || p.cert != "" || a.scheme == "amqps" || a.scheme == "rediss"
+	p.enabled = enabled || p.ca != "" || p.cert != "" || slices.Contains([]string{"amqps", "rediss", "tls"}, a.scheme)
 	return p, err
 }
 

@@ -122,7 +122,7 @@ type terminal struct {
 func (s shell) onTerminal(t *testing.T, args ...string) *terminal {
 	t.Helper()
 	cmd := s.command(t, args...)
-	tty, err := pty.Start(cmd)
+	tty, err := pty.StartWithSize(cmd, &pty.Winsize{Rows: 40, Cols: 100})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = tty.Close() })
 	return &terminal{t: t, cmd: cmd, tty: tty}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/url"
 	"strings"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -55,13 +56,14 @@ var (
 	rabbitMQ     = &broker{"RabbitMQ", openRabbitMQ, targetRequired}
 	kafka        = &broker{"Kafka", openKafka, targetOptional}
 	redisStreams = &broker{"Redis", openRedisStreams, targetRequired}
+	jetStream    = &broker{"JetStream", openJetStream, targetRefused}
+	sqsQueues    = &broker{"SQS", openSQS, targetRequired}
 
 	brokers = map[string]*broker{
 		"amqp": rabbitMQ, "amqps": rabbitMQ,
-		"redis": redisStreams, "rediss": redisStreams,
-		"kafka": kafka,
-		"nats":  {"JetStream", openJetStream, targetRefused},
-		"sqs":   {"SQS", openSQS, targetRequired},
+		"redis": redisStreams, "rediss": redisStreams, "unix": redisStreams,
+		"nats": jetStream, "tls": jetStream, "ws": jetStream, "wss": jetStream,
+		"kafka": kafka, "sqs": sqsQueues,
 	}
 )
 
@@ -95,29 +97,37 @@ func (b *broker) checkRoute(r route, redrive bool) error {
 }
 
 func openRabbitMQ(_ context.Context, addr *address, r route) (idemdlq.Queue, func(), error) {
+	// The client ignores its parameters for TLS under amqp://, and also when it is given a config.
+	for theirs, ours := range map[string]string{"cacertfile": "tls_ca", "certfile": "tls_cert", "keyfile": "tls_key"} {
+		if addr.params.Has(theirs) {
+			addr.params.Set(ours, addr.take(theirs))
+		}
+	}
+	serverName := addr.take("server_name_indication")
+	if serverName != "" {
+		addr.scheme = "amqps"
+	}
+	switch mechanism := addr.take("sasl"); mechanism {
+	case "":
+	case "plain", "external":
+		addr.params.Set("auth_mechanism", mechanism)
+	default:
+		return nil, nil, exitErrorf(exitUsage, "the parameter sasl is %q, but must be plain or external", mechanism)
+	}
 	tlsConfig, err := addr.takeTLS()
-	mechanism := addr.take("sasl")
-	if err := cmp.Or(err, addr.checkAllTaken(), addr.checkOneHost()); err != nil {
+	if err := cmp.Or(err, addr.checkParams("heartbeat", "connection_timeout", "channel_max", "auth_mechanism"), addr.checkOneHost()); err != nil {
 		return nil, nil, err
 	}
-	switch {
-	case mechanism != "" && mechanism != "plain" && mechanism != "external":
-		return nil, nil, exitErrorf(exitUsage, "the parameter sasl is %q, but must be plain or external", mechanism)
-	case mechanism != "external" && addr.user == "":
-		return nil, nil, exitErrorf(exitUsage, "the URL has no user, as in amqp://USER:PASSWORD@HOST")
-	}
-	server := "amqp://" + addr.hostPorts("5672")[0]
+	server := url.URL{Scheme: "amqp", User: addr.userinfo(), Host: addr.hosts[0], RawQuery: addr.query()}
 	if tlsConfig != nil {
-		server = "amqps://" + addr.hostPorts("5671")[0]
+		server.Scheme, tlsConfig.ServerName = "amqps", serverName
+	}
+	if _, err := amqp.ParseURI(server.String()); err != nil {
+		return nil, nil, exitError{err, exitUsage}
 	}
 	dial := func() (*amqp.Connection, error) {
-		var auth amqp.Authentication = &amqp.PlainAuth{Username: addr.user, Password: addr.password}
-		if mechanism == "external" {
-			auth = &amqp.ExternalAuth{}
-		}
-		conn, err := amqp.DialConfig(server, amqp.Config{
-			SASL: []amqp.Authentication{auth}, Vhost: cmp.Or(addr.path, "/"),
-			TLSClientConfig: tlsConfig.Clone(), Dial: amqp.DefaultDial(connectTimeout),
+		conn, err := amqp.DialConfig(server.String(), amqp.Config{
+			Vhost: cmp.Or(addr.path, "/"), TLSClientConfig: tlsConfig.Clone(), Dial: amqp.DefaultDial(connectTimeout),
 		})
 		return conn, connectError(addr, err)
 	}
@@ -131,10 +141,13 @@ func openRabbitMQ(_ context.Context, addr *address, r route) (idemdlq.Queue, fun
 func openKafka(ctx context.Context, addr *address, r route) (idemdlq.Queue, func(), error) {
 	tlsConfig, err := addr.takeTLS()
 	mechanism := addr.take("sasl")
-	if err := cmp.Or(err, addr.checkAllTaken(), addr.checkNoPath()); err != nil {
+	if err := cmp.Or(err, addr.checkParams(), addr.checkNoPath()); err != nil {
 		return nil, nil, err
 	}
-	opts := []kgo.Opt{kgo.SeedBrokers(addr.hostPorts("9092")...), kgo.ClientID("idem")}
+	opts := []kgo.Opt{
+		kgo.SeedBrokers(addr.hostPorts("9092")...), kgo.ClientID("idem"),
+		kgo.ProducerBatchCompression(kgo.NoCompression()), // the topic's readers may not know the default, snappy
+	}
 	if tlsConfig != nil {
 		opts = append(opts, kgo.DialTLSConfig(tlsConfig))
 	}
@@ -185,24 +198,24 @@ func (c copying) Redrive(ctx context.Context, filter idemdlq.Filter, progress fu
 func openJetStream(ctx context.Context, addr *address, r route) (idemdlq.Queue, func(), error) {
 	tlsConfig, err := addr.takeTLS()
 	creds, domain := addr.take("creds"), addr.take("domain")
-	if err := cmp.Or(err, addr.checkAllTaken(), addr.checkNoPath()); err != nil {
+	if err := cmp.Or(err, addr.checkParams(), addr.checkNoPath()); err != nil {
 		return nil, nil, err
 	}
 	opts := []nats.Option{nats.Name("idem"), nats.Timeout(connectTimeout)}
 	if tlsConfig != nil {
 		opts = append(opts, nats.Secure(tlsConfig))
 	}
-	switch {
-	case creds != "":
+	if creds != "" {
 		opts = append(opts, nats.UserCredentials(creds))
-	case addr.password != "":
-		opts = append(opts, nats.UserInfo(addr.user, addr.password))
-	case addr.user != "":
-		opts = append(opts, nats.Token(addr.user))
 	}
-	conn, err := interruptible(ctx, func() (*nats.Conn, error) {
-		return nats.Connect(strings.Join(addr.hostPorts("4222"), ","), opts...)
-	})
+	var servers []string
+	for _, one := range append([]*address{addr}, addr.others...) {
+		for _, host := range one.hosts {
+			server := url.URL{Scheme: one.scheme, User: one.userinfo(), Host: host}
+			servers = append(servers, strings.ReplaceAll(server.String(), ",", "%2C"))
+		}
+	}
+	conn, err := interruptible(ctx, func() (*nats.Conn, error) { return nats.Connect(strings.Join(servers, ","), opts...) })
 	if err != nil {
 		return nil, nil, connectError(addr, err)
 	}
@@ -221,7 +234,7 @@ func openJetStream(ctx context.Context, addr *address, r route) (idemdlq.Queue, 
 
 func openSQS(ctx context.Context, addr *address, r route) (idemdlq.Queue, func(), error) {
 	endpoint, region := addr.take("endpoint"), addr.hosts[0]
-	if err := cmp.Or(addr.checkAllTaken(), addr.checkOneHost(), addr.checkNoPath()); err != nil {
+	if err := cmp.Or(addr.checkParams(), addr.checkOneHost(), addr.checkNoPath()); err != nil {
 		return nil, nil, err
 	}
 	if addr.user != "" || strings.ContainsAny(region, ".:") {

@@ -2,8 +2,11 @@ package main
 
 import (
 	"context"
+	"errors"
+	"log/slog"
 	"os"
 	"strconv"
+	"sync/atomic"
 	"testing"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -13,13 +16,19 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemamqp"
+	"github.com/idem-go/idem/adapters/idemkafka"
+	"github.com/idem-go/idem/adapters/idemnats"
 	"github.com/idem-go/idem/adapters/idemredis"
+	"github.com/idem-go/idem/adapters/idemsqs"
+	"github.com/idem-go/idem/idemid"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -29,9 +38,13 @@ type queues struct {
 	dead   string
 	origin string   // of its dead letters
 	to     []string // the flag of a redrive
-	// reject adds a dead letter as the broker's adapter does.
-	reject func(id, cause, body string)
-	// count returns the messages in the queue itself.
+	// property is what --body shows of a message besides its headers and body.
+	property map[string]any
+	// publish sends a message with the header id, as the service's publisher does.
+	publish func(id, body string)
+	// consume runs the service's consumer, which reads that header, until it has rejected n messages.
+	consume func(n int, cause string)
+	// count returns the messages that redrives have put into the queue.
 	count func() int
 	// exists reports whether the broker has a queue of that name.
 	exists func(name string) bool
@@ -39,8 +52,40 @@ type queues struct {
 
 func brokerShell(url string) shell { return shell{env: []string{"IDEM_BROKER=" + url}} }
 
-func letterHeaders(id, origin, cause string) map[string]string {
-	return map[string]string{"idem-id": id, "idem-origin": origin, "idem-error": cause, "idem-deliveries": "5"}
+func (q *queues) reject(id, cause, body string) { q.rejectAll([]string{id}, cause, body) }
+
+func (q *queues) rejectAll(ids []string, cause, body string) {
+	for _, id := range ids {
+		q.publish(id, body)
+	}
+	q.consume(len(ids), cause)
+}
+
+var idHeader = idemid.Header("id")
+
+// consumer returns queues.consume for an adapter's Run.
+func consumer[D idem.Delivery](t *testing.T, run func(context.Context, *idem.Receiver[D]) error) func(int, string) {
+	return func(n int, cause string) {
+		guard, err := idem.NewGenerational()
+		require.NoError(t, err)
+		var rejected atomic.Int64
+		receiver := &idem.Receiver[D]{
+			Guard: guard, Logger: slog.New(slog.DiscardHandler),
+			Group: func(D) string { return "all" }, // so that the dead letters are in order
+			Handle: func(_ context.Context, d D) error {
+				assert.Empty(t, idem.Delivery(d).(idem.HeaderGetter).Header("idem-read-id"), "a redrive removes it")
+				return idem.WithOutcome(errors.New(cause), idem.Reject)
+			},
+			Observe: func(_ context.Context, e idem.Event) {
+				if e.Result == idem.Rejected {
+					rejected.Add(1)
+				}
+			},
+		}
+		stop := testkit.Start(t, func(ctx context.Context) error { return run(ctx, receiver) })
+		testkit.Eventually(t, "the messages are to be rejected", func() bool { return rejected.Load() >= int64(n) })
+		require.NoError(t, stop())
+	}
 }
 
 func eachBroker(t *testing.T, test func(*testing.T, *queues)) {
@@ -88,10 +133,14 @@ func newRabbitMQ(t *testing.T) *queues {
 	}
 	return &queues{
 		shell: brokerShell(testkit.RabbitMQ.URL()), dead: name + ".dead", origin: name, to: []string{"--to", name},
-		reject: func(id, cause, body string) {
-			headers := amqp.Table{"idem-origin": name, "idem-error": cause}
-			publishConfirmed(t, channel, name+".dead", amqp.Publishing{MessageId: id, Headers: headers, Body: []byte(body)})
+		property: map[string]any{"type": "paid"},
+		publish: func(id, body string) {
+			publishConfirmed(t, channel, name, amqp.Publishing{Type: "paid", Headers: amqp.Table{"id": id}, Body: []byte(body)})
 		},
+		consume: consumer(t, func(ctx context.Context, r *idemamqp.Receiver) error {
+			dial := func() (*amqp.Connection, error) { return amqp.Dial(testkit.RabbitMQ.URL()) }
+			return idemamqp.Run(ctx, dial, name, r, 1, idemamqp.WithDeclare(), idemamqp.WithIDFrom(idHeader))
+		}),
 		count: func() int {
 			state, _ := inspect(name)
 			return state.Messages
@@ -104,33 +153,41 @@ func newRabbitMQ(t *testing.T) *queues {
 }
 
 func newKafka(t *testing.T) *queues {
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "orders", "orders.dead"), kfake.AllowAutoTopicCreation())
+	q, _ := newKafkaWithClient(t)
+	return q
+}
+
+func newKafkaWithClient(t *testing.T) (*queues, *kgo.Client) {
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "orders", "orders.dead", "receipts"), kfake.AllowAutoTopicCreation())
 	require.NoError(t, err)
 	t.Cleanup(cluster.Close)
-	client, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.ProducerLinger(0))
+	seeds := kgo.SeedBrokers(cluster.ListenAddrs()...)
+	client, err := kgo.NewClient(seeds, kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, err)
 	t.Cleanup(client.Close)
-	admin, offset := kadm.NewClient(client), 16
+	admin, published := kadm.NewClient(client), 0
 	return &queues{
 		shell: brokerShell("kafka://" + cluster.ListenAddrs()[0]), dead: "orders.dead", origin: "orders",
-		reject: func(id, cause, body string) {
-			record := &kgo.Record{Topic: "orders.dead", Value: []byte(body)}
-			offset++
-			for name, value := range letterHeaders(id, "orders/0@"+strconv.Itoa(offset), cause) {
-				record.Headers = append(record.Headers, kgo.RecordHeader{Key: name, Value: []byte(value)})
-			}
+		property: map[string]any{"key": "alice"},
+		publish: func(id, body string) {
+			record := &kgo.Record{Topic: "orders", Key: []byte("alice"), Value: []byte(body), Headers: []kgo.RecordHeader{{Key: "id", Value: []byte(id)}}}
 			require.NoError(t, client.ProduceSync(t.Context(), record).FirstErr())
+			published++
 		},
+		consume: consumer(t, func(ctx context.Context, r *idemkafka.Receiver) error {
+			clientOpts := []kgo.Opt{seeds, kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders")}
+			return idemkafka.Run(ctx, clientOpts, r, 1, idemkafka.WithIDFrom(idHeader), idemkafka.WithDeadLetterTopic("orders.dead"))
+		}),
 		count: func() int {
 			ends, _ := admin.ListEndOffsets(t.Context(), "orders")
-			return int(ends["orders"][0].Offset)
+			return int(ends["orders"][0].Offset) - published
 		},
 		exists: func(name string) bool {
 			topics, err := admin.ListTopics(t.Context())
 			require.NoError(t, err)
 			return topics.Has(name)
 		},
-	}
+	}, client
 }
 
 func newJetStream(t *testing.T) *queues {
@@ -146,20 +203,24 @@ func newJetStream(t *testing.T) *queues {
 		t.Cleanup(func() { _ = js.DeleteStream(context.Background(), name) })
 		return stream
 	}
-	name, dead := testkit.Name(), testkit.Name()
+	name, dead, published := testkit.Name(), testkit.Name(), 0
 	stream, _ := create(name), create(dead)
 	_, err = stream.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "billing"})
 	require.NoError(t, err)
 	return &queues{
-		shell: brokerShell(url), dead: dead, origin: name,
-		reject: func(id, cause, body string) {
-			header := nats.Header{"idem-msg-id": {id}, "idem-origin": {name + "/billing@17"}, "idem-error": {cause}}
-			_, err := js.PublishMsg(t.Context(), &nats.Msg{Subject: dead + "." + name + ".new", Header: header, Data: []byte(body)})
+		shell: brokerShell(url), dead: dead + ".billing", origin: name,
+		property: map[string]any{"subject": name + ".new"},
+		publish: func(id, body string) {
+			_, err := js.PublishMsg(t.Context(), &nats.Msg{Subject: name + ".new", Header: nats.Header{"id": {id}}, Data: []byte(body)})
 			require.NoError(t, err)
+			published++
 		},
+		consume: consumer(t, func(ctx context.Context, r *idemnats.Receiver) error {
+			return idemnats.Run(ctx, js, name, "billing", r, 1, idemnats.WithIDFrom(idHeader), idemnats.WithDeadLetterPrefix(dead+".billing"))
+		}),
 		count: func() int {
 			if info, err := stream.Info(t.Context()); err == nil {
-				return int(info.State.Msgs)
+				return int(info.State.Msgs) - published
 			}
 			return -1
 		},
@@ -193,14 +254,14 @@ func newSQS(t *testing.T) *queues {
 	url, deadURL := create(name), create(name+"-dead")
 	return &queues{
 		shell: brokerShell("sqs://eu-west-1?endpoint=" + endpoint), dead: name + "-dead", origin: name, to: []string{"--to", *url},
-		reject: func(id, cause, body string) {
-			attributes := map[string]types.MessageAttributeValue{}
-			for name, value := range letterHeaders(id, name+"/"+id, cause) {
-				attributes[name] = types.MessageAttributeValue{DataType: new("String"), StringValue: &value}
-			}
-			_, err := client.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: deadURL, MessageBody: &body, MessageAttributes: attributes})
+		publish: func(id, body string) {
+			attributes := map[string]types.MessageAttributeValue{"id": {DataType: new("String"), StringValue: &id}}
+			_, err := client.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: url, MessageBody: &body, MessageAttributes: attributes})
 			require.NoError(t, err)
 		},
+		consume: consumer(t, func(ctx context.Context, r *idemsqs.Receiver) error {
+			return idemsqs.Run(ctx, client, *url, r, 1, idemsqs.WithIDFrom(idHeader), idemsqs.WithDeadLetterQueue(*deadURL))
+		}),
 		count: func() int {
 			const visible = types.QueueAttributeNameApproximateNumberOfMessages
 			found, err := client.GetQueueAttributes(t.Context(), &sqs.GetQueueAttributesInput{QueueUrl: url, AttributeNames: []types.QueueAttributeName{visible}})
@@ -228,19 +289,21 @@ func dialRedis(t *testing.T) *redis.Client {
 }
 
 func newRedisStreams(t *testing.T) *queues {
-	client, name := dialRedis(t), testkit.Name()
+	client, name, published := dialRedis(t), testkit.Name(), 0
 	for _, stream := range []string{name, name + ":dead"} {
 		require.NoError(t, client.XGroupCreateMkStream(t.Context(), stream, "billing", "0").Err())
 		t.Cleanup(func() { client.Del(context.Background(), stream) })
 	}
 	return &queues{
 		shell: brokerShell(testkit.Redis.URL()), dead: name + ":dead", origin: name, to: []string{"--to", name},
-		reject: func(id, cause, body string) {
-			fields := letterHeaders(id, name+"/billing@17-0", cause)
-			fields[idemredis.BodyField] = body
-			require.NoError(t, client.XAdd(t.Context(), &redis.XAddArgs{Stream: name + ":dead", Values: fields}).Err())
+		publish: func(id, body string) {
+			require.NoError(t, client.XAdd(t.Context(), &redis.XAddArgs{Stream: name, Values: []string{"id", id, idemredis.BodyField, body}}).Err())
+			published++
 		},
-		count:  func() int { return int(client.XLen(t.Context(), name).Val()) },
+		consume: consumer(t, func(ctx context.Context, r *idemredis.Receiver) error {
+			return idemredis.Run(ctx, client, name, "billing", r, 1, idemredis.WithIDFrom(idHeader), idemredis.WithDeadLetterStream(name+":dead"))
+		}),
+		count:  func() int { return int(client.XLen(t.Context(), name).Val()) - published },
 		exists: func(name string) bool { return client.Exists(t.Context(), name).Val() > 0 },
 	}
 }

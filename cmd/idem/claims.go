@@ -67,7 +67,7 @@ has no stored response, so an endpoint responds to a retry with the problem no-a
 		Short: "List the claims of work that is running or was interrupted",
 		Long: `List the claims of work that is running or was interrupted, for all consumers and endpoints of
 the store. PROVIDER KEY is what idemstore.IDFrom gave the work. The marks of idemstore.Quarantine are
-listed too. This reads the whole table, or scans all keys of Redis, where a claim may be listed twice.
+left out. This reads the whole table, or scans all keys of Redis, where a claim may be listed twice.
 
 With --interrupted it keeps the list in memory, waits for --lease, and prints the claims that weren't
 renewed. Work also looks interrupted if it has run for over an hour, or can't reach the store.

@@ -5,8 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"path"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,6 +23,7 @@ WithDeadLetterPrefix, and on SQS a queue's name or URL. A dead letter must meet 
 // dlqCommand has the flags of idem dlq.
 type dlqCommand struct {
 	*app
+	kind   *broker
 	route  route
 	filter idemdlq.Filter
 	body   bool
@@ -41,7 +45,7 @@ passed are hidden from others until it ends, and it keeps a receipt for each: us
 		Args: cobra.ExactArgs(1),
 		RunE: a.action(c.runList),
 	}
-	list.Flags().BoolVar(&c.body, "body", false, "also print headers and bodies")
+	list.Flags().BoolVar(&c.body, "body", false, "also print keys, subjects, properties, headers and bodies")
 
 	redrive := &cobra.Command{
 		Use:   "redrive DLQ",
@@ -53,6 +57,9 @@ passed are hidden from others until it ends, and it keeps a receipt for each: us
 RabbitMQ, SQS and Redis need --to. On JetStream each message returns to its subject, and on Kafka
 to its topic unless --to is given. On Kafka, JetStream and Redis every consumer group gets the
 messages again, and skips them only while it remembers their ids.
+
+All selected messages go to --to, whatever their origin. The question counts them by origin, and a
+warning follows if some came from elsewhere.
 
 A dead letter is removed after the broker has confirmed the new message. An interrupted redrive
 loses nothing and can be repeated; a message may then arrive twice, with the same id.
@@ -95,7 +102,7 @@ func (c *dlqCommand) open(ctx context.Context, from string, redrive bool) (_ ide
 	if err != nil {
 		return nil, nil, err
 	}
-	c.route.from = from
+	c.kind, c.route.from = b, from
 	if err := b.checkRoute(c.route, redrive); err != nil {
 		return nil, nil, err
 	}
@@ -128,7 +135,7 @@ func (c *dlqCommand) visit(ctx context.Context, queue idemdlq.Queue, filter idem
 			return err
 		}
 		selected++
-		missing = slices.DeleteFunc(missing, func(id string) bool { return id == letter.ID || id == letter.MessageID })
+		missing = slices.DeleteFunc(missing, letter.HasID)
 	}
 	if len(missing) > 0 && !filter.LimitReached(selected) {
 		return exitErrorf(exitNotFound, "the filter selects no dead letter of %q with the id %q", c.route.from, missing)
@@ -167,26 +174,35 @@ func (c *dlqCommand) runRedrive(ctx context.Context, args []string) error {
 		verb = "Copied"
 	}
 	progress := progress{stderr: c.stderr, verb: verb, noun: "dead letter", printed: time.Now()}
-	moved, err := queue.Redrive(ctx, filter, func(idemdlq.Letter) { progress.add(1) })
+	strays := origins{}
+	moved, err := queue.Redrive(ctx, filter, func(l idemdlq.Letter) {
+		progress.add(1)
+		if name := c.originName(l.Origin); c.route.to != "" && name != c.targetName() {
+			strays[name]++
+		}
+	})
+	if len(strays) > 0 {
+		c.stderr.printf("Warning: %q has got messages that may not be its own: %v.", c.route.to, strays)
+	}
 	if err == nil {
 		err = c.checkOrigin(moved)
 	}
 	return cmp.Or(err, c.report(verb, int64(moved), "dead letter"))
 }
 
-// preview shows the first of the selected dead letters. If those are all, it returns their ids.
+// preview shows the first of the selected dead letters, and counts all by origin. If it has shown
+// all, it returns their ids.
 func (c *dlqCommand) preview(ctx context.Context, queue idemdlq.Queue) (ids []string, _ error) {
-	filter := c.filter
-	if filter.Limit == 0 || filter.Limit > previewRows {
-		filter.Limit = previewRows + 1
-	}
 	var rows []letterRow
-	err := c.visit(ctx, queue, filter, func(r letterRow) error {
-		rows, ids = append(rows, r), append(ids, r.ID)
+	counts := origins{}
+	err := c.visit(ctx, queue, c.filter, func(r letterRow) error {
+		if counts[c.originName(r.Origin)]++; len(rows) <= previewRows {
+			rows, ids = append(rows, r), append(ids, r.ID)
+		}
 		return nil
 	})
 	if errors.Is(err, idemdlq.ErrRefused) { // the broker may still allow the redrive
-		c.stderr.printf("Not all dead letters can be shown: %s", commandTerms.Replace(err.Error()))
+		c.stderr.printf("Not all dead letters can be shown or counted: %s", commandTerms.Replace(err.Error()))
 		ids = nil
 	} else if err != nil {
 		return nil, err
@@ -198,7 +214,40 @@ func (c *dlqCommand) preview(ctx context.Context, queue idemdlq.Queue) (ids []st
 		c.stderr.printf("... and more")
 		ids = nil
 	}
+	if len(counts) > 0 {
+		c.stderr.printf("By origin: %v.", counts)
+	}
 	return ids, err
+}
+
+// origins counts dead letters by the queue, topic or stream that they came from.
+type origins map[string]int
+
+func (o origins) String() string {
+	var counts []string
+	for _, name := range slices.Sorted(maps.Keys(o)) {
+		from := fmt.Sprintf("from %q", name)
+		if name == "" {
+			from = "without an origin"
+		}
+		counts = append(counts, fmt.Sprintf("%d %s", o[name], from))
+	}
+	return strings.Join(counts, ", ")
+}
+
+// originName cuts the details, such as an offset, off an origin.
+func (c *dlqCommand) originName(origin string) string {
+	if slash := strings.LastIndex(origin, "/"); slash >= 0 && c.kind != rabbitMQ {
+		return origin[:slash]
+	}
+	return origin
+}
+
+func (c *dlqCommand) targetName() string {
+	if c.kind == sqsQueues { // it may be a URL
+		return path.Base(c.route.to)
+	}
+	return c.route.to
 }
 
 func (c *dlqCommand) describeFilter() string {
@@ -229,6 +278,7 @@ func (c *dlqCommand) plan(which string) string {
 type letterRow struct {
 	ID         string    `json:"id"`
 	MessageID  string    `json:"message_id"`
+	ReadID     string    `json:"read_id,omitempty"`
 	Origin     string    `json:"origin"`
 	Time       time.Time `json:"time,omitzero"`
 	Deliveries int       `json:"deliveries,omitzero"`
@@ -237,9 +287,12 @@ type letterRow struct {
 }
 
 func newLetterRow(l idemdlq.Letter, withBody bool) letterRow {
-	r := letterRow{ID: l.ID, MessageID: l.MessageID, Origin: l.Origin, Time: l.Time.UTC(), Deliveries: l.Deliveries, Error: l.Error}
+	r := letterRow{
+		ID: l.ID, MessageID: l.MessageID, ReadID: l.ReadID, Origin: l.Origin,
+		Time: l.Time.UTC(), Deliveries: l.Deliveries, Error: l.Error,
+	}
 	if withBody {
-		r.content = newContent(l.Headers, l.Body)
+		r.content = newContent(l.Properties, l.Headers, l.Body)
 	}
 	return r
 }
@@ -250,7 +303,7 @@ func (r letterRow) columns() []column {
 		deliveries = strconv.Itoa(r.Deliveries)
 	}
 	return append([]column{
-		{"ID", r.ID}, {"MESSAGE ID", r.MessageID}, {"ORIGIN", r.Origin}, {"TIME", formatTime(r.Time)},
+		{"ID", r.ID}, {"MESSAGE ID", cmp.Or(r.ReadID, r.MessageID)}, {"ORIGIN", r.Origin}, {"TIME", formatTime(r.Time)},
 		{"DELIVERIES", deliveries}, {"ERROR", r.Error},
 	}, r.content.columns()...)
 }

@@ -10,6 +10,7 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/idem-go/idem/internal/testkit"
 )
@@ -27,18 +28,26 @@ func (q *queues) awaitCount(t *testing.T, want int) {
 	testkit.Eventually(t, "the queue is to have "+counted(want, "message"), func() bool { return q.count() == want })
 }
 
+func messageIDs(n int) (ids []string) {
+	for i := range n {
+		ids = append(ids, "m"+strconv.Itoa(i+1))
+	}
+	return ids
+}
+
 func TestDeadLettersAreListedAndRedriven(t *testing.T) {
 	eachBroker(t, func(t *testing.T, q *queues) {
 		const body = "a\nb\tc\x7f\u202e" // SQS refuses the other control characters
-		for _, id := range []string{"m1", "m2", "m3"} {
-			q.reject(id, "no such customer", body)
-		}
+		q.rejectAll(messageIDs(3), "no such customer", body)
 		letters := q.json(t, 0, q.list("--origin", q.origin, "--body")...)
-		require.Equal(t, []string{"m1", "m2", "m3"}, field(letters, "message_id"))
-		require.Equal(t, []any{"no such customer", body}, []any{letters[0]["error"], letters[0]["body"]})
+		require.Equal(t, []string{"m1", "m2", "m3"}, field(letters, "read_id"))
+		require.Equal(t, []any{"attempt 1 failed: no such customer", body}, []any{letters[0]["error"], letters[0]["body"]})
+		properties, _ := letters[0]["properties"].(map[string]any)
+		require.Equal(t, q.property, properties)
+		require.NotContains(t, letters[0]["headers"], "idem-id")
 
 		out := q.run(t, exitUsage, q.redrive("--limit", "2")...)
-		require.Regexp(t, `(?s)m1 .*m2 .*This moves 2 dead letters.*no --yes`, out.stderr)
+		require.Regexp(t, `(?s)m1 .*m2 .*By origin: 2 from "`+q.origin+`[/\w]*"\..This moves 2 dead letters.*no --yes`, out.stderr)
 		require.NotContains(t, out.stderr, " m3 ")
 		require.Zero(t, q.count())
 
@@ -51,8 +60,11 @@ func TestDeadLettersAreListedAndRedriven(t *testing.T) {
 		screen, code := q.onTerminal(t, q.redrive()...).answer("y\n")
 		require.Zero(t, code, screen)
 		require.Contains(t, screen, "Moved 2 dead letters.")
+		require.NotContains(t, screen, "Warning")
 		q.awaitCount(t, 3)
 		require.Contains(t, q.run(t, 0, q.list()...).stderr, "has no dead letters")
+		q.consume(3, "still no such customer")
+		require.ElementsMatch(t, messageIDs(3), field(q.json(t, 0, q.list()...), "read_id"))
 	})
 }
 
@@ -66,27 +78,69 @@ func TestARedriveMovesOnlyWhatItHasShown(t *testing.T) {
 		screen, code := term.answer("y\n")
 		require.Zero(t, code, screen)
 		require.Contains(t, screen, "Moved 1 dead letter.")
-		require.Equal(t, []string{"later"}, field(q.json(t, 0, q.list()...), "message_id"))
+		require.Equal(t, []string{"later"}, field(q.json(t, 0, q.list()...), "read_id"))
 	})
 }
 
-func TestARedriveMovesMoreThanAPreviewHasRoomFor(t *testing.T) {
+func TestARedriveCountsByOriginAlsoWhatItDoesntShow(t *testing.T) {
+	t.Parallel()
+	orders, emails := newRabbitMQ(t), newRabbitMQ(t)
+	orders.rejectAll(messageIDs(previewRows+2), "no such customer", "{}")
+	emails.reject("e1", "no such address", "{}")
+	_, channel := dialRabbitMQ(t)
+	letter, _, err := channel.Get(emails.dead, true)
+	require.NoError(t, err)
+	publishConfirmed(t, channel, orders.dead, amqp.Publishing{Headers: letter.Headers})
+	publishConfirmed(t, channel, orders.dead, amqp.Publishing{MessageId: "by hand"})
+
+	screen, code := orders.onTerminal(t, orders.redrive()...).answer("y\n")
+	require.Zero(t, code, screen)
+	require.Regexp(t, `and more\nBy origin: 1 without an origin.*12 from "`+orders.origin+`".*\nThis moves all dead letters`, screen)
+	require.Regexp(t, `By origin: .*1 from "`+emails.origin+`"(?s:.*)Warning: .*: 1 without an origin, 1 from "`+emails.origin+`"\.\n`, screen)
+	orders.awaitCount(t, previewRows+4)
+}
+
+func TestSwappedTopicsGetAWarning(t *testing.T) {
+	t.Parallel()
+	q := newKafka(t)
+	q.publish("m1", "{}")
+	out := q.run(t, 0, "dlq", "redrive", "orders", "--to", "orders.dead", "--yes")
+	require.Contains(t, out.stderr, `Warning: "orders.dead" has got messages that may not be its own: 1 without an origin.`)
+}
+
+func TestARedriveCompressesOnlyWhatIsTooLarge(t *testing.T) {
+	t.Parallel()
+	q, client := newKafkaWithClient(t)
+	q.reject("small", "no such customer", strings.Repeat("x", 10_000))
+	large := &kgo.Record{Topic: q.dead, Value: make([]byte, 2<<20)}
+	seeds := kgo.SeedBrokers(client.OptValue(kgo.SeedBrokers).([]string)...)
+	other, err := kgo.NewClient(seeds, kgo.ProducerBatchMaxBytes(4<<20), kgo.ConsumeTopics("orders"))
+	require.NoError(t, err)
+	defer other.Close()
+	require.NoError(t, other.ProduceSync(t.Context(), large).FirstErr())
+	q.run(t, 0, q.redrive("--to", "orders", "--yes")...)
+
+	var codecs []kgo.CompressionCodecType
+	for len(codecs) < 3 {
+		other.PollFetches(t.Context()).EachRecord(func(r *kgo.Record) {
+			codecs = append(codecs, kgo.CompressionCodecType(r.Attrs.CompressionType()))
+		})
+	}
+	require.Equal(t, []kgo.CompressionCodecType{kgo.CodecNone, kgo.CodecNone, kgo.CodecGzip}, codecs)
+}
+
+func TestABinaryFieldIsPrintedInBase64(t *testing.T) {
 	t.Parallel()
 	q := newRedisStreams(t)
-	for i := range previewRows + 2 {
-		q.reject(strconv.Itoa(i), "no such customer", "{}")
-	}
-	screen, code := q.onTerminal(t, q.redrive()...).answer("y\n")
-	require.Zero(t, code, screen)
-	require.Contains(t, screen, "... and more\nThis moves all dead letters")
-	require.Equal(t, previewRows+2, q.count())
+	q.reject("\xff\x00", "no such customer", "{}")
+	letter := q.json(t, 0, q.list("--body")...)[0]
+	require.Equal(t, []any{map[string]any{"id": "/wA="}, nil, nil}, []any{letter["headers_base64"], letter["headers"], letter["read_id"]})
 }
 
 func TestARedriveTakesNoSubstituteForWhatItHasShown(t *testing.T) {
 	t.Parallel()
 	q := newRedisStreams(t)
-	q.reject("shown", "no such customer", "{}")
-	q.reject("next", "no such customer", "{}")
+	q.rejectAll([]string{"shown", "next"}, "no such customer", "{}")
 	term := q.onTerminal(t, q.redrive("--limit", "1")...)
 	require.True(t, term.awaitQuestion())
 	q.run(t, 0, q.redrive("--id", "shown", "--yes")...)
@@ -114,8 +168,7 @@ func TestAMistypedQueueIsAnErrorAndNotCreated(t *testing.T) {
 func TestKafkaCopiesWhatItCantDelete(t *testing.T) {
 	t.Parallel()
 	q := newKafka(t)
-	q.reject("m1", hostile, "{}")
-	q.reject("m2", hostile, "{}")
+	q.rejectAll(messageIDs(2), hostile, "{}")
 	require.Contains(t, q.run(t, exitFailed, q.redrive("--id", "m2", "--yes")...).stderr, "use --copy")
 	require.Equal(t, "Copied 1 dead letter.\n", q.run(t, 0, q.redrive("--id", "m2", "--copy", "--yes")...).stdout)
 	q.awaitCount(t, 1)
@@ -147,9 +200,7 @@ func TestAnInterruptedRedriveLosesNothing(t *testing.T) {
 	t.Parallel()
 	const total = 3 * progressStep
 	q := newRedisStreams(t)
-	for i := range total {
-		q.reject(strconv.Itoa(i), "no such customer", "{}")
-	}
+	q.rejectAll(messageIDs(total), "no such customer", "{}")
 	cmd := q.command(t, q.redrive("--yes")...)
 	stderr, err := cmd.StderrPipe()
 	require.NoError(t, err)
@@ -183,16 +234,14 @@ func closedPipe(t *testing.T) *os.File {
 
 func TestAClosedPipeEndsAListingQuietly(t *testing.T) {
 	eachBroker(t, func(t *testing.T, q *queues) {
-		for _, id := range []string{"m1", "m2"} {
-			q.reject(id, "no such customer", strings.Repeat("x", 10_000))
-		}
+		q.rejectAll(messageIDs(2), "no such customer", strings.Repeat("x", 10_000))
 		var stderr strings.Builder
 		cmd := q.command(t, q.list("--body", "--json")...)
 		cmd.Stdout, cmd.Stderr = closedPipe(t), &stderr
 		_ = cmd.Run()
 		require.Equal(t, exitClosedPipe, cmd.ProcessState.ExitCode())
 		require.Empty(t, stderr.String())
-		require.Equal(t, []string{"m1", "m2"}, field(q.json(t, 0, q.list()...), "message_id"))
+		require.Equal(t, []string{"m1", "m2"}, field(q.json(t, 0, q.list()...), "read_id"))
 	})
 }
 

@@ -19,9 +19,9 @@ func (a *app) doctorCommand() *cobra.Command {
 		Short: "Check a store without changing its data",
 		Long: `Check a store without changing its data, and say what to do about each finding.
 
-It checks tables, indexes, permissions, a read-only node, Redis's memory and eviction policy, and
-outboxes without a relay or with parked messages. The permissions are those of the URL's user, so
-connect as the service does.
+It checks tables, indexes, permissions, a read-only node, settings that lose data, and outboxes
+without a relay or with stuck messages. The permissions are those of the URL's user, so connect as
+the service does. Some checks run only once the tables and permissions are in order.
 
 An error gives the exit code 4, and warnings alone give 0. Missing tables of one part are only a
 warning if the other part has its tables, unless the part is named.`,

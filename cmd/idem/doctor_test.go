@@ -21,7 +21,7 @@ func requireFindings(t *testing.T, sh shell, want ...string) string {
 	var got []string
 	results := sh.json(t, code, "doctor")
 	for _, r := range results {
-		if r["severity"] != "ok" {
+		if r["severity"] != "ok" && r["kind"] != "copies" { // other tests have outboxes on the server too
 			require.NotEmpty(t, r["fix"])
 			got = append(got, fmt.Sprint(r["part"], " ", r["severity"], " ", r["kind"]))
 		}
@@ -67,6 +67,46 @@ func TestDoctorChecksOutboxesAndChangesNothing(t *testing.T) {
 	})
 }
 
+func TestDoctorChecksTheSetup(t *testing.T) {
+	t.Parallel()
+	const expired = "INSERT INTO $claims (id, token, fingerprint, done, expires_at) VALUES ('a', '', '', true, "
+	for _, c := range []struct{ kind, change, finding, text string }{
+		{"postgres", "ALTER TABLE $claims SET UNLOGGED", "claims warning schema", "UNLOGGED"},
+		{"postgres", "ALTER TABLE $outbox ALTER seq SET CACHE 20", "outbox warning schema", "CACHE 20"},
+		{"postgres", "ALTER TABLE $outbox ALTER seq DROP IDENTITY", "outbox error schema", "column seq"},
+		{"postgres", "ALTER TABLE $outbox ADD tenant text NOT NULL, ADD fine text NOT NULL DEFAULT ''", "outbox error schema", "column tenant"},
+		{"postgres", `ALTER TABLE $outbox ADD tenant text NOT NULL;
+			CREATE FUNCTION $outbox() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.tenant = 1; RETURN NEW; END';
+			CREATE TRIGGER fill BEFORE INSERT ON $outbox FOR EACH ROW EXECUTE FUNCTION $outbox()`, "outbox warning schema", "column tenant"},
+		{"postgres", expired + "now() - interval '30 days 1 hour')", "claims warning expired", "30 d ago"},
+		{"mysql", "ALTER TABLE $claims ENGINE = MyISAM", "claims warning schema", "MyISAM"},
+		{"mysql", "ALTER TABLE $outbox MODIFY seq bigint NOT NULL", "outbox error schema", "'seq'"},
+		{"mysql", "ALTER TABLE $outbox ADD tenant int NOT NULL, ADD fine int NOT NULL DEFAULT 0", "outbox error schema", "'tenant'"},
+		{"mysql", expired + "UTC_TIMESTAMP() - INTERVAL 30 DAY)", "claims warning expired", "30 d ago"},
+		{"sqlite", "ALTER TABLE $outbox ADD tenant TEXT NOT NULL", "outbox error schema", "column tenant"},
+		{"sqlite", expired + "(unixepoch() - 30 * 86400) * 1000)", "claims warning expired", "30 d ago"},
+	} {
+		t.Run(c.kind+" "+c.text, func(t *testing.T) {
+			d := databases[c.kind](t).migrated(t)
+			d.exec(t, strings.NewReplacer("$claims", d.table("idem_claims"), "$outbox", d.table("idem_outbox")).Replace(c.change))
+			require.Contains(t, requireFindings(t, d.shell, c.finding), c.text)
+		})
+	}
+}
+
+func TestDoctorFindsCopiesOfTheOutboxUnlessTheSchemaIsNamed(t *testing.T) {
+	t.Parallel()
+	for _, open := range []func(*testing.T) *database{newPostgres, newMySQL} {
+		d, _ := open(t).migrated(t), open(t).migrated(t)
+		unnamed := shell{env: d.env}
+		if d.kind == "postgres" {
+			unnamed.env = d.withParam(t, "search_path="+d.schema).env
+		}
+		require.Equal(t, []string{"copies"}, field(unnamed.json(t, 0, "doctor", "outbox"), "kind"))
+		require.Equal(t, "outbox: ok\n", unnamed.run(t, 0, "doctor", "outbox", "--schema", d.schema).stdout)
+	}
+}
+
 func (d *database) withURL(t *testing.T, change func(*url.URL)) shell {
 	changed := mustParseURL(t, d.url)
 	change(changed)
@@ -104,6 +144,14 @@ func TestDoctorChecksPermissions(t *testing.T) {
 		grant("DELETE", "idem_claims")
 		grant("SELECT", "idem_outbox")
 		requireFindings(t, sh)
+
+		if d.kind == "postgres" {
+			d.exec(t, "ALTER TABLE "+d.table("idem_claims")+" ENABLE ROW LEVEL SECURITY")
+			require.Contains(t, requireFindings(t, sh, "claims error permission"), "row security")
+			requireFindings(t, d.shell) // the owner is exempt
+			d.exec(t, "CREATE POLICY service ON "+d.table("idem_claims")+" TO "+user+" USING (true)")
+			requireFindings(t, sh)
+		}
 	})
 }
 

@@ -18,10 +18,12 @@ const (
 )
 
 const scriptingHelp = `With --json a command prints one JSON object on each line, as it goes. Times are in RFC 3339, and
-durations in seconds. A body that isn't UTF-8 is in "body_base64" instead of "body". Questions,
-progress and errors go to standard error.
+durations in seconds. A body that isn't UTF-8 is in "body_base64" instead of "body", and such
+values are in "headers_base64" and "properties_base64". Questions, progress and errors go to
+standard error.
 
 In a table, a value with control characters is quoted and escaped, and "-" stands for no value.
+On a terminal a long error is shortened; a pipe, --json and --body show all of it.
 
 Without a terminal, a command that would ask shows what it would do and fails, unless it gets --yes.
 
@@ -29,7 +31,7 @@ Exit codes:
     0  success
     1  a server failed or refused, or the file, table or queue doesn't exist
     2  the command line is wrong, or lacks --yes
-    3  no such claim, outbox, parked message or dead letter
+    3  no such claim, outbox, stuck message or dead letter
     4  idem doctor has found an error
     5  the answer to the question was no
   130  interrupted; nothing is lost, and the command can be repeated

@@ -27,8 +27,8 @@ func main() {
 	// A closed pipe then fails the write, and a listing can still requeue the dead letters that it holds.
 	signal.Ignore(syscall.SIGPIPE)
 
-	secrets := findSecrets(append([]string{os.Getenv(storeVariable), os.Getenv(brokerVariable)}, os.Args[1:]...))
-	app := &app{stderr: newMessages(os.Stderr, secrets)}
+	input := append([]string{os.Getenv(storeVariable), os.Getenv(brokerVariable)}, os.Args[1:]...)
+	app := &app{stderr: newMessages(os.Stderr, input)}
 	slog.SetDefault(slog.New(slog.NewTextHandler(app.stderr, &slog.HandlerOptions{Level: slog.LevelWarn})))
 	os.Exit(app.run(ctx))
 }

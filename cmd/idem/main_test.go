@@ -48,20 +48,23 @@ func TestAWrongCommandLineIsNamed(t *testing.T) {
 		"dlq redrive dead --origin=":       "--origin is empty",
 		"doctor --store=":                  "--store is empty",
 
-		"doctor --store kafka://HOST":                     `scheme is "kafka"`,
-		"doctor --store redis://HOST?tsl=true":            `no parameter "tsl"`,
-		"doctor --store redis://HOST?tls=yes":             "true or false",
-		"doctor --store redis://HOST?tls_ca=":             "has no value",
-		"migrate --store postgres://u@HOST/":              "names no database",
-		"doctor --store redis://HOST/db":                  "must be a number",
-		"outbox stats --store redis://HOST":               "no outbox",
-		"dlq redrive dead --broker redis://HOST":          "needs --to",
-		"dlq redrive dead --broker nats://HOST --to q":    "takes no --to",
-		"dlq redrive dead --broker nats://HOST --copy":    "--copy is for Kafka",
-		"dlq list dead --broker kafka://u:secret@HOST":    "scram-sha-256",
-		"dlq list dead --broker amqp://HOST":              "has no user",
-		"dlq list dead --broker amqp://HOST?tls_cert=c":   "tls_key",
-		"dlq list dead --broker sqs://HOST?endpoint=HOST": "a region alone",
+		"doctor --store kafka://HOST":                         `scheme is "kafka"`,
+		"doctor --store redis://HOST?tsl=true":                "unexpected option: tsl",
+		"doctor --store redis://HOST?tls=yes":                 "true or false",
+		"doctor --store redis://HOST?tls_ca=":                 "has no value",
+		"migrate --store postgres://u@HOST/":                  "names no database",
+		"doctor --store redis://HOST/db":                      "invalid database number",
+		"outbox stats --store redis://HOST":                   "no outbox",
+		"dlq redrive dead --broker redis://HOST":              "needs --to",
+		"dlq redrive dead --broker nats://HOST --to q":        "takes no --to",
+		"dlq redrive dead --broker nats://HOST --copy":        "--copy is for Kafka",
+		"dlq list dead --broker kafka://u:secret@HOST":        "scram-sha-256",
+		"dlq list dead --broker amqp://HOST?ssl=true":         `no parameter "ssl"`,
+		"doctor --store mysql://u@HOST/db?ssl-mode=REQUIRED":  `no parameter "ssl-mode"; for TLS use tls=true`,
+		"doctor --store u@tcp(HOST)/db?useSSL=true":           `no parameter "useSSL"`,
+		"doctor --store postgres://u@HOST/db?sslMode=require": `no parameter "sslMode"`,
+		"dlq list dead --broker amqp://HOST?tls_cert=c":       "tls_key",
+		"dlq list dead --broker sqs://HOST?endpoint=HOST":     "a region alone",
 	} {
 		out := shell{}.run(t, exitUsage, strings.Fields(strings.ReplaceAll(line, "HOST", host))...)
 		require.Contains(t, out.stderr, want, line)
@@ -107,6 +110,15 @@ func TestAPasswordInTheFormOfAnotherToolIsHidden(t *testing.T) {
 	} {
 		assert.NotContains(t, shell{}.run(t, exitUsage, "doctor", arg).stderr, "hunter")
 	}
+	for _, dsn := range []string{`host=db port=no password='it\'s hunter2'`, "host=db password=my hunter2"} {
+		assert.NotContains(t, shell{}.run(t, exitUsage, "doctor", "--store", dsn).stderr, "hunter")
+	}
+}
+
+func TestANameThatEqualsAPasswordIsShown(t *testing.T) {
+	t.Parallel()
+	sh := shell{env: []string{"IDEM_BROKER=amqp://shop:shop@" + hangsUp(t)}}
+	require.Contains(t, sh.run(t, exitFailed, "doctor", "--store", "sqlite:shop.bd").stderr, "shop.bd")
 }
 
 func TestAnErrorIsEscaped(t *testing.T) {

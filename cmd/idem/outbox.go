@@ -19,21 +19,35 @@ import (
 // outboxCommand has the flags of idem outbox.
 type outboxCommand struct {
 	*app
-	limit uint
-	body  bool
-	all   bool
+	limit   uint
+	body    bool
+	all     bool
+	failing bool
 }
 
-// resolution is what retry or discard does to parked messages.
-type resolution struct {
-	plan  string // with a verb for their number, and one for the outbox
-	done  string
-	apply func(idemoutbox.Admin, context.Context, ...int64) (int64, error)
+// state is one in which messages hold up their keys.
+type state struct {
+	name string
+	all  func(*sqlstore.Outbox, context.Context) iter.Seq2[idemoutbox.Record, error]
+	hint string // for someone who has found no message in this state
 }
 
 var (
-	retry   = resolution{"This hands %s of the outbox %q back to the relay.", "Retried", idemoutbox.Admin.Retry}
-	discard = resolution{"This deletes %s of the outbox %q for good, unpublished.", "Discarded", idemoutbox.Admin.Discard}
+	parked  = state{"parked", (*sqlstore.Outbox).AllParked, `"idem outbox failing" lists those that the relay retries`}
+	failing = state{"failing", (*sqlstore.Outbox).AllFailing, `"idem outbox parked" lists those that the broker has refused`}
+)
+
+// resolution is what retry or discard does to messages.
+type resolution struct {
+	plan  string // with a verb for their number, and one for the outbox
+	done  string
+	apply func(*sqlstore.Outbox, context.Context, ...int64) (int64, error)
+}
+
+var (
+	retry          = resolution{"This hands %s of the outbox %q back to the relay.", "Retried", (*sqlstore.Outbox).Retry}
+	discard        = resolution{"This deletes %s of the outbox %q for good, unpublished.", "Discarded", (*sqlstore.Outbox).Discard}
+	discardFailing = resolution{discard.plan, discard.done, (*sqlstore.Outbox).DiscardFailing}
 )
 
 func (a *app) outboxCommand() *cobra.Command {
@@ -49,22 +63,32 @@ has had a relay.`,
 		Example: "  idem outbox stats\n  idem outbox stats events --json",
 		RunE:    a.action(c.runStats),
 	}
-	parked := &cobra.Command{
-		Use:   "parked OUTBOX",
-		Short: "List the messages that the broker has refused, with their errors",
-		Long: `List the messages that the broker has refused, with their errors, oldest first.
-Later messages of a parked message's key wait until it is retried or discarded.`,
-		Example: "  idem outbox parked events\n  idem outbox parked events --limit 1 --body",
-		Args:    cobra.ExactArgs(1),
-		RunE:    a.action(c.runParked),
-	}
-	parked.Flags().UintVar(&c.limit, "limit", 0, "at most this `number` of them")
-	parked.Flags().BoolVar(&c.body, "body", false, "also print headers and bodies")
+	discardCmd := c.resolveCommand("discard", "Delete parked messages for good, so that their keys go on", discard)
+	discardCmd.Example += "\n  idem outbox discard events 43 --failing"
+	discardCmd.Flags().BoolVar(&c.failing, "failing", false, `each SEQ is one of "idem outbox failing"`)
+	discardCmd.MarkFlagsMutuallyExclusive("all", "failing") // in an outage, good messages fail too
 
-	cmd := group("outbox", "Inspect outboxes, and resolve parked messages", stats, parked,
-		c.resolveCommand("retry", "Hand parked messages back to the relay", retry),
-		c.resolveCommand("discard", "Delete parked messages for good, so that their keys go on", discard))
+	cmd := group("outbox", "Inspect outboxes, and resolve stuck messages", stats,
+		c.listCommand(parked, "List the messages that the broker has refused, with their errors",
+			"Later messages of a parked message's key wait until it is retried or discarded."),
+		c.listCommand(failing, "List the messages that the relay keeps retrying, with their errors",
+			"Their topic or queue may be missing, or the broker down. Later messages of their keys wait."),
+		c.resolveCommand("retry", "Hand parked messages back to the relay", retry), discardCmd)
 	a.addStoreFlags(cmd)
+	return cmd
+}
+
+func (c *outboxCommand) listCommand(in state, short, more string) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     in.name + " OUTBOX",
+		Short:   short,
+		Long:    short + ", oldest first.\n" + more,
+		Example: fmt.Sprintf("  idem outbox %[1]s events\n  idem outbox %[1]s events --limit 1 --body", in.name),
+		Args:    cobra.ExactArgs(1),
+		RunE:    c.action(func(ctx context.Context, args []string) error { return c.runList(ctx, args[0], in) }),
+	}
+	cmd.Flags().UintVar(&c.limit, "limit", 0, "at most this `number` of them")
+	cmd.Flags().BoolVar(&c.body, "body", false, "also print headers and bodies")
 	return cmd
 }
 
@@ -131,11 +155,11 @@ func (c *outboxCommand) runStats(ctx context.Context, wanted []string) error {
 	})
 }
 
-func (c *outboxCommand) runParked(ctx context.Context, args []string) error {
-	return c.withOutbox(ctx, args[0], func(outbox *sqlstore.Outbox) error {
+func (c *outboxCommand) runList(ctx context.Context, name string, in state) error {
+	return c.withOutbox(ctx, name, func(outbox *sqlstore.Outbox) error {
 		listed, err := c.list(func(print func(row) error) error {
 			var printed uint
-			for rec, err := range outbox.AllParked(ctx) {
+			for rec, err := range in.all(outbox, ctx) {
 				if err == nil {
 					err = print(newParkedRow(rec, c.body))
 				}
@@ -146,7 +170,7 @@ func (c *outboxCommand) runParked(ctx context.Context, args []string) error {
 			return nil
 		})
 		if err == nil && listed == 0 {
-			c.stderr.printf("The outbox %q has no parked messages.", outbox.Name())
+			c.stderr.printf("The outbox %q has no %s messages; %s.", name, in.name, in.hint)
 		}
 		return err
 	})
@@ -167,13 +191,31 @@ func (c *outboxCommand) parseSeqs(args []string) ([]int64, error) {
 	return slices.Compact(seqs), nil
 }
 
+func (s state) notFound(outbox *sqlstore.Outbox, seq int64) error {
+	return exitErrorf(exitNotFound, "the outbox %q has no %s message with the seq %d; %s", outbox.Name(), s.name, seq, s.hint)
+}
+
+// failingWith is parkedWith for failing messages. seqs is sorted, and not empty.
+func failingWith(ctx context.Context, outbox *sqlstore.Outbox, seqs []int64) iter.Seq2[idemoutbox.Record, error] {
+	return func(yield func(idemoutbox.Record, error) bool) {
+		for rec, err := range outbox.AllFailing(ctx) {
+			if err != nil || rec.Seq == seqs[0] {
+				if seqs = seqs[1:]; !yield(rec, err) || err != nil || len(seqs) == 0 {
+					return
+				}
+			}
+		}
+		yield(idemoutbox.Record{}, failing.notFound(outbox, seqs[0]))
+	}
+}
+
 // parkedWith yields the parked messages with these seqs, and fails at one that isn't parked.
 func parkedWith(ctx context.Context, outbox *sqlstore.Outbox, seqs []int64) iter.Seq2[idemoutbox.Record, error] {
 	return func(yield func(idemoutbox.Record, error) bool) {
 		for _, seq := range seqs {
 			next, err := outbox.Parked(ctx, seq-1, 1)
 			if err == nil && (len(next) == 0 || next[0].Seq != seq) {
-				err = exitErrorf(exitNotFound, "the outbox %q has no parked message with the seq %d", outbox.Name(), seq)
+				err = parked.notFound(outbox, seq)
 			}
 			if err != nil {
 				yield(idemoutbox.Record{}, err)
@@ -191,6 +233,8 @@ func (c *outboxCommand) resolve(ctx context.Context, outbox *sqlstore.Outbox, na
 	records := parkedWith(ctx, outbox, named)
 	if c.all {
 		records = outbox.AllParked(ctx)
+	} else if c.failing {
+		records, how = failingWith(ctx, outbox, named), discardFailing
 	}
 	var seqs []int64
 	var first []parkedRow
@@ -216,7 +260,7 @@ func (c *outboxCommand) resolve(ctx context.Context, outbox *sqlstore.Outbox, na
 	}
 	changed, err := c.apply(ctx, outbox, seqs, how)
 	if gone := int64(len(seqs)) - changed; err == nil && gone > 0 {
-		err = exitErrorf(exitNotFound, "%d of the messages had been retried or discarded meanwhile", gone)
+		err = exitErrorf(exitNotFound, "%d of the messages had been retried, published or discarded meanwhile", gone)
 	}
 	return cmp.Or(err, c.report(how.done, changed, "message"))
 }
@@ -225,7 +269,7 @@ func (c *outboxCommand) resolve(ctx context.Context, outbox *sqlstore.Outbox, na
 const resolveBatch = 500
 
 // apply stops between statements, so that its count is true after an interrupt too.
-func (c *outboxCommand) apply(ctx context.Context, outbox idemoutbox.Admin, seqs []int64, how resolution) (int64, error) {
+func (c *outboxCommand) apply(ctx context.Context, outbox *sqlstore.Outbox, seqs []int64, how resolution) (int64, error) {
 	progress := progress{stderr: c.stderr, verb: how.done, noun: "message", printed: time.Now()}
 	for batch := range slices.Chunk(seqs, resolveBatch) {
 		if err := ctx.Err(); err != nil {

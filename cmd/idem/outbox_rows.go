@@ -62,7 +62,7 @@ type parkedRow struct {
 func newParkedRow(rec idemoutbox.Record, withBody bool) parkedRow {
 	r := parkedRow{Seq: rec.Seq, ID: rec.ID, Topic: rec.Topic, Key: rec.Key, Age: seconds(rec.Age), Attempts: rec.Attempts, Error: rec.LastError}
 	if withBody {
-		r.content = newContent(rec.Headers, rec.Body)
+		r.content = newContent(nil, rec.Headers, rec.Body)
 	}
 	return r
 }

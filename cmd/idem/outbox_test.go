@@ -1,14 +1,22 @@
 package main
 
 import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"log/slog"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/idem-go/idem/adapters/idemkafka"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func (d *database) enqueue(t *testing.T, name string, msgs ...idemoutbox.Message) *sqlstore.Outbox {
@@ -20,14 +28,62 @@ func (d *database) enqueue(t *testing.T, name string, msgs ...idemoutbox.Message
 	return outbox
 }
 
-// park does what a relay does, and keeps the lease.
+// startRelay runs a relay whose messages wait for an hour after their tenth failure.
+func startRelay(t *testing.T, store idemoutbox.Store, publisher idemoutbox.Publisher) (stop func() error) {
+	relay := &idemoutbox.Relay{
+		Store: store, Publisher: publisher, Lease: time.Hour, PollInterval: 5 * time.Millisecond, Logger: slog.New(slog.DiscardHandler),
+		Backoff: func(attempt int) time.Duration { return time.Duration(attempt/10) * time.Hour },
+	}
+	return testkit.Start(t, relay.Run)
+}
+
+// someOf is an outbox whose relay sees only these messages.
+type someOf struct {
+	idemoutbox.Store
+	seqs []int64
+}
+
+func (s someOf) Fetch(ctx context.Context, scan idemoutbox.Scan) (idemoutbox.Page, error) {
+	page, err := s.Store.Fetch(ctx, scan)
+	page.Records = slices.DeleteFunc(page.Records, func(rec idemoutbox.Record) bool { return !slices.Contains(s.seqs, rec.Seq) })
+	return page, err
+}
+
+// park has a relay park the messages, and then holds the lease as "relay".
 func park(t *testing.T, outbox *sqlstore.Outbox, cause string, seqs ...int64) {
+	require.NoError(t, outbox.Release(t.Context(), "relay"))
+	stop := startRelay(t, someOf{outbox, seqs}, idemoutbox.PublisherFunc(func(_ context.Context, msgs []idemoutbox.Message) []error {
+		return slices.Repeat([]error{idemoutbox.Permanent(errors.New(cause))}, len(msgs))
+	}))
+	for _, seq := range seqs {
+		testkit.Eventually(t, "the message is to be parked", func() bool {
+			next, _ := outbox.Parked(t.Context(), seq-1, 1)
+			return len(next) == 1 && next[0].Seq == seq
+		})
+	}
+	require.NoError(t, stop())
 	held, err := outbox.Acquire(t.Context(), "relay", time.Hour)
 	require.NoError(t, err)
 	require.True(t, held)
-	for _, seq := range seqs {
-		require.NoError(t, outbox.Fail(t.Context(), "relay", []idemoutbox.Failure{{Seq: seq, Attempts: 1, Error: cause, Park: true}}))
-	}
+}
+
+// stick has a relay on Kafka park seq 1, and fail ten times with seq 2, behind which seq 3 waits.
+func (d *database) stick(t *testing.T, client *kgo.Client) *sqlstore.Outbox {
+	large := make([]byte, 1<<20-30) // the outbox takes it, but Kafka counts its own overhead too
+	_, _ = rand.Read(large)
+	outbox := d.enqueue(t, "events",
+		idemoutbox.Message{ID: "paid-8", Topic: "receipts", Key: "order-8", Body: large},
+		idemoutbox.Message{ID: "paid-9", Topic: "reciepts", Key: "order-9"},
+		idemoutbox.Message{ID: "sent-9", Topic: "receipts", Key: "order-9"})
+	startRelay(t, outbox, idemkafka.NewPublisher(client))
+	testkit.Eventually(t, "the messages are to be stuck", func() bool {
+		stats, _ := outbox.Stats(t.Context())
+		for rec := range outbox.AllFailing(t.Context()) {
+			return rec.Attempts == 10 && stats.Parked == 1
+		}
+		return false
+	})
+	return outbox
 }
 
 func events(n int) (msgs []idemoutbox.Message) {
@@ -93,6 +149,32 @@ func TestParkedMessagesAreResolved(t *testing.T) {
 		require.Equal(t, "Discarded 1 message.\n", d.run(t, 0, "outbox", "discard", "events", "1", "--yes").stdout)
 		require.Equal(t, "Retried 2 messages.\n", d.run(t, 0, "outbox", "retry", "events", "2", "3", "--yes").stdout)
 		requireStats(t, outbox, 4, 1)
+	})
+}
+
+func TestAFailingMessageIsFoundAndDiscardedOnlyByItsSeq(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, d *database) {
+		_, client := newKafkaWithClient(t)
+		outbox := d.migrated(t).stick(t, client)
+		require.Regexp(t, `seq 2 to "reciepts".*UNKNOWN_TOPIC`, requireFindings(t, d.shell, "outbox warning parked", "outbox warning failing"))
+		require.Equal(t, []string{"2"}, field(d.json(t, 0, "outbox", "failing", "events"), "seq"))
+
+		discard := func(code int, args ...string) output {
+			return d.run(t, code, append([]string{"outbox", "discard", "events", "--yes"}, args...)...)
+		}
+		require.Contains(t, discard(exitNotFound, "2").stderr, "idem outbox failing")
+		discard(exitNotFound, "--failing", "1")
+		discard(exitNotFound, "--failing", "2", "3")
+		discard(exitUsage, "--failing", "--all")
+		discard(0, "--all")
+		requireStats(t, outbox, 2, 0)
+
+		require.Equal(t, "Discarded 1 message.\n", discard(0, "--failing", "2").stdout)
+		testkit.Eventually(t, "the key is to go on", func() bool {
+			stats, err := outbox.Stats(t.Context())
+			return err == nil && stats.Backlog == 0
+		})
+		requireFindings(t, d.shell)
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -16,6 +17,8 @@ import (
 	"time"
 	"unicode/utf16"
 	"unicode/utf8"
+
+	"github.com/creack/pty"
 )
 
 // row is a line of output. It is marshaled for --json.
@@ -36,6 +39,8 @@ const (
 type printer struct {
 	out   *bufio.Writer
 	table *tabwriter.Writer // nil for JSON
+	lines bytes.Buffer      // that table has aligned
+	width int               // of the terminal, or 0
 	rows  int
 	held  int // bytes in table
 }
@@ -43,7 +48,10 @@ type printer struct {
 func newPrinter(w io.Writer, asJSON bool) *printer {
 	p := &printer{out: bufio.NewWriter(w)}
 	if !asJSON {
-		p.table = tabwriter.NewWriter(p.out, 0, 0, 2, ' ', 0)
+		p.table = tabwriter.NewWriter(&p.lines, 0, 0, 2, ' ', 0)
+	}
+	if file, ok := w.(*os.File); ok {
+		_, p.width, _ = pty.Getsize(file) // a file or a pipe has none
 	}
 	return p
 }
@@ -75,6 +83,9 @@ func (p *printer) print(r row) error {
 	for _, c := range r.columns() {
 		headings, cells = append(headings, c.heading), append(cells, cell(c.text))
 	}
+	if last := len(cells) - 1; headings[last] == "ERROR" {
+		cells[last] = errorMark + cells[last]
+	}
 	if p.rows == 1 {
 		fmt.Fprintln(p.table, strings.Join(headings, "\t"))
 	}
@@ -89,10 +100,33 @@ func (p *printer) flush() error {
 	p.held = 0
 	if p.table != nil {
 		if err := p.table.Flush(); err != nil {
-			return outputError(err)
+			return err
 		}
 	}
+	for line := range strings.Lines(p.lines.String()) {
+		fmt.Fprintln(p.out, fit(strings.TrimSuffix(line, "\n"), p.width)) // Flush returns the error
+	}
+	p.lines.Reset()
 	return outputError(p.out.Flush())
+}
+
+// errorMark precedes an error at the end of a row. No cell has a control character.
+const errorMark = "\x00"
+
+// fit moves the error of a row that is too wide to a line of its own. If that is too wide as well, it
+// keeps its start and its end, either of which may have the cause.
+func fit(line string, width int) string {
+	const indent, gap, minWidth = "  ", " ... ", 20
+	start, cause, marked := strings.Cut(line, errorMark)
+	if !marked || width < minWidth || utf8.RuneCountInString(start+cause) <= width {
+		return start + cause
+	}
+	if runes := []rune(cause); len(indent)+len(runes) > width {
+		room := width - len(indent+gap)
+		tail := room / 4
+		cause = string(runes[:room-tail]) + gap + string(runes[len(runes)-tail:])
+	}
+	return strings.TrimRight(start, " ") + "\n" + indent + cause
 }
 
 func outputError(err error) error {
@@ -186,30 +220,60 @@ func formatTime(t time.Time) string {
 	return t.UTC().Format(time.RFC3339)
 }
 
-// content is the headers and the body of a message. Rows have it only with --body.
+// content is the headers, properties and body of a message. Rows have it only with --body.
 type content struct {
-	Headers    map[string]string `json:"headers,omitempty"`
-	Body       *string           `json:"body,omitempty"`
-	BodyBase64 []byte            `json:"body_base64,omitempty"`
+	Headers          map[string]string `json:"headers,omitempty"`
+	HeadersBase64    map[string][]byte `json:"headers_base64,omitempty"`
+	Properties       map[string]string `json:"properties,omitempty"`
+	PropertiesBase64 map[string][]byte `json:"properties_base64,omitempty"`
+	Body             *string           `json:"body,omitempty"`
+	BodyBase64       []byte            `json:"body_base64,omitempty"`
+
+	cells []column
 }
 
-func newContent(headers map[string]string, body []byte) *content {
-	if !utf8.Valid(body) {
-		return &content{Headers: headers, BodyBase64: body}
+// newContent takes nil for the properties of a kind of message that has none.
+func newContent(properties, headers map[string]string, body []byte) *content {
+	c := &content{cells: []column{{"HEADERS", formatPairs(headers)}, {"BODY", string(body)}}}
+	if properties != nil {
+		c.cells = slices.Insert(c.cells, 0, column{"PROPERTIES", formatPairs(properties)})
 	}
-	return &content{Headers: headers, Body: new(string(body))}
+	c.Headers, c.HeadersBase64 = splitBinary(headers)
+	c.Properties, c.PropertiesBase64 = splitBinary(properties)
+	if utf8.Valid(body) {
+		c.Body = new(string(body))
+	} else {
+		c.BodyBase64 = body
+	}
+	return c
+}
+
+// splitBinary sets apart the values that a JSON string would damage. Such names get Go's escapes.
+func splitBinary(pairs map[string]string) (texts map[string]string, binary map[string][]byte) {
+	texts, binary = map[string]string{}, map[string][]byte{}
+	for name, value := range pairs {
+		if !utf8.ValidString(name) {
+			name = escape(name)
+		}
+		if utf8.ValidString(value) {
+			texts[name] = value
+		} else {
+			binary[name] = []byte(value)
+		}
+	}
+	return texts, binary
+}
+
+func formatPairs(pairs map[string]string) string {
+	if len(pairs) == 0 {
+		return ""
+	}
+	return strings.TrimPrefix(fmt.Sprintf("%q", pairs), "map")
 }
 
 func (c *content) columns() []column {
 	if c == nil {
 		return nil
 	}
-	headers, body := "", string(c.BodyBase64)
-	if len(c.Headers) > 0 {
-		headers = strings.TrimPrefix(fmt.Sprintf("%q", c.Headers), "map")
-	}
-	if c.Body != nil {
-		body = *c.Body
-	}
-	return []column{{"HEADERS", headers}, {"BODY", body}}
+	return c.cells
 }

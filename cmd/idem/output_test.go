@@ -38,6 +38,12 @@ func TestATableHoldsBackOnlySomeRows(t *testing.T) {
 	}
 }
 
+func TestALongErrorFitsATerminal(t *testing.T) {
+	const line = "17  orders  " + errorMark + "publishing to the topic has failed: unknown topic"
+	require.Equal(t, "17  orders\n  publishing to the to ...  topic", fit(line, 33))
+	require.Equal(t, "17  orders  publishing to the topic has failed: unknown topic", fit(line, 0))
+}
+
 func TestASlowRunShowsProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder

@@ -15,28 +15,32 @@ import (
 	"github.com/idem-go/idem/internal/testkit"
 )
 
-func requireUsableStore(t *testing.T, url string, server *redis.Client) {
-	sh := shell{env: []string{"IDEM_STORE=" + url}}
-	claim := begun(t, redisstore.New(server), messageClaim("m"))
-	require.Equal(t, []string{claim.ID.Key()}, field(sh.json(t, 0, "claims", "unfinished"), "provider_key"))
-	requireFindings(t, sh, "claims warning setting")
-}
-
-func TestRedisCluster(t *testing.T) {
+func TestRedisClusterIsListedWholeThroughAnyNode(t *testing.T) {
 	t.Parallel()
-	addr := startServer(t, "redis-server", "Ready to accept connections", func(port string) []string {
-		return []string{
-			"--bind", "127.0.0.1", "--port", port, "--save", "",
-			"--cluster-enabled", "yes", "--cluster-port", testkit.FreePort(t), "--cluster-announce-ip", "127.0.0.1",
-		}
-	})
-	node := redis.NewClient(&redis.Options{Addr: addr, ReadTimeout: testkit.Patience})
-	defer node.Close()
-	require.NoError(t, node.ClusterAddSlotsRange(t.Context(), 0, 16383).Err())
-	testkit.Eventually(t, "the cluster is to form", func() bool {
-		return strings.Contains(node.ClusterInfo(t.Context()).Val(), "cluster_state:ok")
-	})
-	requireUsableStore(t, "redis://"+addr+"?cluster=true", node)
+	var nodes []*redis.Client
+	var bus string
+	for i := range 2 {
+		bus = testkit.FreePort(t)
+		node := startRedis(t, "--cluster-enabled", "yes", "--cluster-port", bus, "--cluster-announce-ip", "127.0.0.1")
+		require.NoError(t, node.ClusterAddSlotsRange(t.Context(), i*8192, i*8192+8191).Err())
+		nodes = append(nodes, node)
+	}
+	first, second := nodes[0].Options().Addr, nodes[1].Options().Addr
+	require.NoError(t, nodes[0].Do(t.Context(), "cluster", "meet", "127.0.0.1", strings.TrimPrefix(second, "127.0.0.1:"), bus).Err())
+	for _, node := range nodes {
+		testkit.Eventually(t, "the cluster is to form", func() bool {
+			return strings.Contains(node.ClusterInfo(t.Context()).Val(), "cluster_state:ok")
+		})
+	}
+	cluster := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{first}, ReadTimeout: testkit.Patience})
+	defer cluster.Close()
+	for _, id := range messageIDs(30) {
+		begun(t, redisstore.New(cluster), messageClaim(id))
+	}
+	for _, hosts := range []string{first, first + "," + second + "?cluster=true", first + "?addr=" + second} {
+		require.Len(t, shell{}.json(t, 0, "claims", "unfinished", "--store", "redis://"+hosts), 30)
+	}
+	requireFindings(t, shell{env: []string{"IDEM_STORE=redis://" + first}}, "claims warning setting", "claims warning setting")
 }
 
 func TestRedisSentinel(t *testing.T) {
@@ -49,7 +53,12 @@ func TestRedisSentinel(t *testing.T) {
 	sentinel := startServer(t, "redis-server", "+monitor master", func(port string) []string {
 		return []string{config, "--sentinel", "--bind", "127.0.0.1", "--port", port}
 	})
-	requireUsableStore(t, "redis://"+sentinel+"?master_name=shop&sentinel_password=hunter2", master)
+	claim := begun(t, redisstore.New(master), messageClaim("m"))
+	for _, url := range []string{sentinel + "?sentinel_password=hunter2", ":hunter2@" + sentinel + "?username=default"} {
+		sh := shell{env: []string{"IDEM_STORE=redis://" + url + "&master_name=shop"}}
+		require.Equal(t, []string{claim.ID.Key()}, field(sh.json(t, 0, "claims", "unfinished"), "provider_key"))
+		requireFindings(t, sh, "claims warning setting")
+	}
 }
 
 func TestARedisUserWithoutAPasswordIsNotTheDefaultUser(t *testing.T) {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 )
 
@@ -45,13 +44,12 @@ func words(screen string) (lines []string) {
 
 // incident sets up what the runbook's commands find.
 func incident(t *testing.T) shell {
-	d, q := newSQLite(t).migrated(t), newKafka(t)
+	d := newSQLite(t).migrated(t)
+	q, client := newKafkaWithClient(t)
 	handled(t, d.store, messageClaim("order-17"))
 	begun(t, d.store, idemstore.Claim{ID: idemstore.NewID("http", "pay", "alice", "key-4"), Token: idemstore.NewToken()})
-	refused := idemoutbox.Message{ID: "paid-9", Topic: "receipts", Key: "order-9"}
-	park(t, d.enqueue(t, "events", append([]idemoutbox.Message{refused}, events(2)...)...), "message too large", 1)
-	q.reject("order-21", "no such customer", "{}")
-	q.reject("order-22", "no such customer", "{}")
+	d.stick(t, client)
+	q.rejectAll([]string{"order-21", "order-22"}, "no such customer", "{}")
 	return shell{env: append(d.env, q.env...)}
 }
 

@@ -14,6 +14,8 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	_ "modernc.org/sqlite" // it needs no cgo
 
@@ -59,7 +61,7 @@ func (a *app) withStore(ctx context.Context, use func(claimStore) error) error {
 	if !addr.isRedis() {
 		return a.withSQLStore(ctx, func(store *sqlstore.Store) error { return use(store) })
 	}
-	client, err := connectRedis(ctx, addr)
+	client, err := connectRedisStore(ctx, addr)
 	if err != nil {
 		return err
 	}
@@ -118,7 +120,10 @@ func connectError(addr *address, err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("connecting to %s at %s: %w", addr.scheme, cmp.Or(strings.Join(addr.hosts, ","), addr.path), err)
+	if place := cmp.Or(strings.Join(addr.hosts, ","), addr.path); place != "" {
+		return fmt.Errorf("connecting to %s at %s: %w", addr.scheme, place, err)
+	}
+	return fmt.Errorf("connecting to %s: %w", addr.scheme, err)
 }
 
 func openDB(connector driver.Connector, err error) (*sql.DB, error) {
@@ -128,12 +133,36 @@ func openDB(connector driver.Connector, err error) (*sql.DB, error) {
 	return sql.OpenDB(connector), nil
 }
 
-// postgresConnector keeps the password from pgx's parser, whose errors quote their input.
 func postgresConnector(addr *address) (driver.Connector, error) {
-	p, err := addr.takeTLSParams()
+	password := cmp.Or(addr.take("password"), addr.password)
+	dsn, err := postgresURL(addr)
 	if err != nil {
 		return nil, err
 	}
+	pool, err := pgxpool.ParseConfig(cmp.Or(addr.dsn, dsn)) // it knows pool_max_conns and the like
+	if parseErr, ok := errors.AsType[*pgconn.ParseConfigError](err); ok && addr.dsn != "" {
+		parseErr.ConnString = "the DSN"                     // pgx doesn't find each password in it
+		if strings.Contains(err.Error(), "keyword/value") { // any word of it may be the password
+			err = errors.New("the DSN must be pairs of NAME=VALUE, with single quotes around a value that has spaces")
+		}
+	}
+	if err != nil {
+		return nil, exitError{err, exitUsage}
+	}
+	config := pool.ConnConfig
+	if config.Database == "" { // the server would take the user's name
+		return nil, exitErrorf(exitUsage, "the URL names no database, as in postgres://HOST/DATABASE")
+	}
+	config.Password = cmp.Or(password, config.Password)
+	if config.DefaultQueryExecMode == pgx.QueryExecModeCacheStatement { // behind PgBouncer, prepared statements would outlive the command
+		config.DefaultQueryExecMode = pgx.QueryExecModeExec
+	}
+	return stdlib.GetConnector(*config), checkVariables(config.RuntimeParams, "sslmode=verify-full")
+}
+
+// postgresURL has libpq's parameters for TLS, and no password, since pgx's errors quote their input.
+func postgresURL(addr *address) (string, error) {
+	p, err := addr.takeTLSParams()
 	if p.enabled {
 		addr.params.Set("sslmode", "verify-full")
 	}
@@ -142,20 +171,11 @@ func postgresConnector(addr *address) (driver.Connector, error) {
 			addr.params.Set(name, file)
 		}
 	}
-	password := cmp.Or(addr.take("password"), addr.password)
-	public := url.URL{Scheme: "postgres", Host: strings.Join(addr.hosts, ","), Path: "/" + addr.path, RawQuery: addr.query()}
-	if addr.user != "" {
-		public.User = url.User(addr.user)
+	user, path := strings.ReplaceAll(url.QueryEscape(addr.user), "+", "%20"), url.PathEscape(addr.path)
+	if user != "" {
+		user += "@"
 	}
-	config, err := pgx.ParseConfig(public.String())
-	if err != nil {
-		return nil, exitError{err, exitUsage}
-	}
-	if config.Database == "" { // the server would take the user's name
-		return nil, exitErrorf(exitUsage, "the URL names no database, as in postgres://HOST/DATABASE")
-	}
-	config.Password = cmp.Or(password, config.Password)
-	return stdlib.GetConnector(*config), nil
+	return strings.TrimSuffix("postgres://"+user+strings.Join(addr.hosts, ",")+"/"+path+"?"+addr.query(), "?"), err
 }
 
 func mysqlConnector(addr *address) (driver.Connector, error) {
@@ -163,16 +183,26 @@ func mysqlConnector(addr *address) (driver.Connector, error) {
 	if err := cmp.Or(err, addr.checkOneHost()); err != nil {
 		return nil, err
 	}
-	if addr.path == "" {
-		return nil, exitErrorf(exitUsage, "the URL names no database, as in mysql://HOST/DATABASE")
-	}
 	password := cmp.Or(addr.take("password"), addr.password) // the driver would send it as a variable
-	config, err := mysql.ParseDSN("/?" + addr.query())
+	dsn := addr.dsn
+	if dsn == "" {
+		dsn = "tcp(" + addr.hostPorts("3306")[0] + ")/" + url.PathEscape(addr.path) + "?" + addr.query()
+	}
+	config, err := mysql.ParseDSN(dsn)
 	if err != nil {
 		return nil, exitError{err, exitUsage}
 	}
-	config.User, config.Passwd, config.DBName = addr.user, password, addr.path
-	config.Net, config.Addr, config.TLS = "tcp", addr.hostPorts("3306")[0], tlsConfig
+	if config.DBName == "" {
+		return nil, exitErrorf(exitUsage, "the URL names no database, as in mysql://HOST/DATABASE")
+	}
+	if err := checkVariables(config.Params, "tls=true, or tls=skip-verify, which doesn't verify the server"); err != nil {
+		return nil, err
+	}
+	if tlsConfig != nil {
+		tlsConfig.InsecureSkipVerify = config.TLSConfig == "skip-verify" && tlsConfig.RootCAs == nil
+		config.TLS, config.AllowFallbackToPlaintext = tlsConfig, config.AllowFallbackToPlaintext && config.TLSConfig == ""
+	}
+	config.User, config.Passwd = cmp.Or(addr.user, config.User), cmp.Or(password, config.Passwd)
 	config.Logger = &mysql.NopLogger{} // it repeats the errors that the calls return
 	return mysql.NewConnector(config)
 }

@@ -133,4 +133,6 @@ func TestDatabasesDontFallBackFromTLS(t *testing.T) {
 		out := d.withParam(t, newCertificate(t).params()).run(t, exitFailed, "migrate")
 		require.Regexp(t, "(?i)connecting to .*tls", out.stderr)
 	}
+	out := newMySQL(t).withParam(t, "tls=preferred&"+newCertificate(t).params()).run(t, exitFailed, "migrate")
+	require.Regexp(t, "(?i)connecting to .*tls", out.stderr)
 }
