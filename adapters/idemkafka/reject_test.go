@@ -72,6 +72,20 @@ func TestWhatFittedItsTopicFitsTheDeadLettersAndBack(t *testing.T) {
 	})
 }
 
+func TestTheReadIDIsTheFirstToBeLeftOut(t *testing.T) {
+	c, long := newTCPCluster(t, 1, sizeLimit(2000)), fmt.Sprintf("%x", noise(2000)[1500:])
+	producer := c.client(kgo.DefaultProduceTopic(topic))
+	for _, size := range []int{1500, 100} {
+		require.NoError(t, producer.ProduceSync(t.Context(), withID("a", noise(size))).FirstErr())
+	}
+	reject := &Receiver{Handle: func(context.Context, *Delivery) error { return idem.WithOutcome(errHandler, idem.Reject) }}
+	c.run(c.opts(), reject, WithDeadLetterTopic(dead), WithID(func(*kgo.Record) (string, error) { return long, nil }))
+	for _, letter := range c.deadLetters(2) {
+		assert.Equal(t, len(letter.Value) == 100, header(letter, "idem-read-id") == long)
+		assert.Contains(t, header(letter, "idem-error"), errHandler.Error())
+	}
+}
+
 func TestADeadLetterDoesNotGrowWhenItIsRejectedAgain(t *testing.T) {
 	first := delivered(t, withID("a", nil)).deadLetters(errHandler)[0]
 	assert.Equal(t, first, delivered(t, first).deadLetters(errHandler)[0])

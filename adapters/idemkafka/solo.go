@@ -36,6 +36,7 @@ func newSoloClient(like *kgo.Client, more ...kgo.Opt) (*soloClient, error) {
 		kgo.BrokerMaxWriteBytes(maxRequest),
 		kgo.ProducerBatchMaxBytes(maxRequest),
 		kgo.ProducerLinger(0),
+		kgo.DisableClientMetrics(), // or Close waits a second for a broker that is gone
 		kgo.WithCompressor(compressor),
 	}
 	if optValue[bool](like, kgo.DisableIdempotentWrite) {

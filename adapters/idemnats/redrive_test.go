@@ -251,7 +251,7 @@ func TestADeadLetterIsFoundByItsMessagesID(t *testing.T) {
 	require.WithinDuration(t, time.Now(), letters[0].Time, time.Hour)
 	require.Equal(t, idemdlq.Letter{
 		ID: q.name + "_DEAD@2", MessageID: "b", Origin: q.name + "/billing@2", Error: errHandler.Error(),
-		Deliveries: 1, Time: letters[0].Time, Headers: map[string]string{},
+		Deliveries: 1, Time: letters[0].Time, Headers: map[string]string{}, Properties: map[string]string{"subject": q.name},
 	}, letters[0])
 }
 

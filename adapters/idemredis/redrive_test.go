@@ -104,7 +104,7 @@ func TestListDescribesALetterOnALaterPage(t *testing.T) {
 		letters = append(letters, letter)
 	}
 	require.Equal(t, []idemdlq.Letter{{
-		MessageID: "event-1", Origin: s.stream + "/billing@" + entryID, Error: "no such order", Deliveries: 1,
+		MessageID: "event-1", ReadID: "a", Origin: s.stream + "/billing@" + entryID, Error: "no such order", Deliveries: 1,
 		Headers: map[string]string{"order": "a", "idem-id": "event-1"}, Body: []byte("body"),
 	}}, letters)
 }

@@ -30,8 +30,8 @@ func TestADeadLetterTellsWhy(t *testing.T) {
 	dead, err := s.rdb.XRange(t.Context(), s.dead(), "-", "+").Result()
 	require.NoError(t, err)
 	require.Equal(t, map[string]any{
-		"order": "a", "amount": "7",
-		"idem-first-id": adapter.EncodeFirstID(d.msg.ID, s.stream, []byte("6:amount1:75:order1:a")),
+		"order": "a", "amount": "7", "idem-read-id": "a",
+		"idem-first-id": adapter.EncodeFirstID(d.msg.ID, s.stream, []byte("6:amount1:712:idem-read-id1:a5:order1:a")),
 		"idem-origin":   s.stream + "/billing@" + d.msg.ID, "idem-deliveries": "1", "idem-error": "no such order",
 	}, dead[0].Values)
 }

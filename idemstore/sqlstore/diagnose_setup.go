@@ -99,13 +99,15 @@ var setupChecks = []setupCheck{{
 
 func (s *Store) diagnoseSetup(tables ...probedTable) diagnosis {
 	return func(ctx context.Context, found *findings) error {
-		// The tables may be unreadable, or lack the index that keeps a query short.
-		if found.has(idemstore.FindingNoTable, idemstore.FindingSchema, idemstore.FindingPermission) {
+		unreadable := func(f idemstore.Finding) bool { return !f.Warning && f.Kind != idemstore.FindingNoRelay }
+		if slices.ContainsFunc(*found, unreadable) {
 			return nil
 		}
+		mayLackIndex := found.has(idemstore.FindingSchema) // then finding the oldest claim reads all
 		for _, t := range tables {
 			for _, check := range setupChecks {
-				if check.tables == nil || slices.Contains(check.tables, t.name) {
+				applies := check.tables == nil || slices.Contains(check.tables, t.name)
+				if applies && (check.kind != idemstore.FindingExpired || !mayLackIndex) {
 					s.runCheck(ctx, check, t.name, found)
 				}
 			}
