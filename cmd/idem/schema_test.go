@@ -36,7 +36,7 @@ func TestTheSchemaMakesAHealthyStore(t *testing.T) {
 		for statement := range strings.SplitSeq(strings.TrimSuffix(script, ";\n"), ";\n") {
 			d.exec(t, statement)
 		}
-		require.Equal(t, "claims: ok\noutbox: ok\n", d.run(t, 0, "doctor").stdout)
+		requireFindings(t, d.shell)
 	})
 }
 
