@@ -39,6 +39,7 @@ type Dialect struct {
 	sweep         string // deletes at most sqlcommon.SweepSize expired claims, from the position @from on
 	sweepView     string // the same, if the server refuses that
 	currentSchema string // selects the schema in which a connection finds the table
+	inOtherSchema string // affects a row if that isn't its argument; it is sent as it is
 
 	countUnfinished string                   // counts the unfinished claims among @ids
 	encodeIDs       func([]idemstore.ID) any // returns the value of @ids

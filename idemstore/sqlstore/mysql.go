@@ -57,12 +57,14 @@ CREATE TABLE IF NOT EXISTS idem_claims (
 		firstBatch: `INSERT INTO CLAIMS (id, token, fingerprint, done, result, expires_at)
 			SELECT UNHEX(id_hex), UNHEX(@token_hex), '', true, NULL, UNTIL FROM ` + mysqlBatch + onDuplicateKey,
 
-		oldestExpired: `SELECT TIMESTAMPDIFF(MICROSECOND, ` + mysqlEpoch + `, COALESCE(oldest, NOW)), oldest IS NOT NULL
-			FROM (SELECT (SELECT expires_at ` + mysqlExpired + ` LIMIT 1) AS oldest) expired`,
+		oldestExpired: `SELECT TIMESTAMPDIFF(MICROSECOND, ` + mysqlEpoch + `, COALESCE(MIN(expires_at), NOW)), COUNT(*) > 0
+			FROM (SELECT expires_at ` + mysqlExpired + ` LIMIT 1) oldest`,
 		sweep: mysqlSweep,
 		// A view has no primary key, nor has a table whose id is only UNIQUE.
 		sweepView:     strings.Replace(mysqlSweep, mysqlIndexHint, "", 1),
 		currentSchema: `SELECT COALESCE(DATABASE(), '')`,
+		// With INTO, the row counts as affected.
+		inOtherSchema: `SELECT 1 FROM DUAL WHERE CAST(DATABASE() AS BINARY) <> CAST(? AS BINARY) INTO @idem_switched`,
 
 		// It locks for the reasons that recordBatchOnMySQL gives.
 		countUnfinished: `SELECT COUNT((SELECT 1 FROM CLAIMS WHERE id = UNHEX(id_hex) AND NOT done FOR UPDATE)) FROM ` + mysqlBatch,

@@ -37,6 +37,7 @@ func postgresDialect() Dialect {
 		sweep:         strings.ReplaceAll(sqlcommon.PostgresSweepByAddress, "$1", "@from"),
 		sweepView:     strings.ReplaceAll(sqlcommon.PostgresSweepByID, "$1", "@from"),
 		currentSchema: sqlcommon.PostgresPathSchema,
+		inOtherSchema: "SELECT 1 WHERE (" + sqlcommon.PostgresPathSchema + ") <> $1::text",
 
 		countUnfinished: strings.ReplaceAll(sqlcommon.PostgresCountUnfinished, "$1", "@ids"),
 		encodeIDs:       func(ids []idemstore.ID) any { return sqlcommon.JoinIDs(ids) },

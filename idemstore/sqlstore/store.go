@@ -74,7 +74,7 @@ func New(db *sql.DB, dialect Dialect, opts ...Option) *Store {
 	}
 	s.table = s.qualify(sqlcommon.Table)
 	s.sql = s.compileAll()
-	s.sweeper = sqlcommon.Sweeper{Delete: s.sweep, Warn: s.warnSweep}
+	s.sweeper = sqlcommon.Sweeper{Delete: s.sweep, Warn: s.warnSweep, Limit: s.sweepLimit}
 	return s
 }
 

@@ -77,7 +77,7 @@ func (c *schemaCheck) afterEnqueue(ctx context.Context, s *Store, tx Tx) error {
 
 // sweptSchema finds claims that a transaction of the user's writes to another table than the one from
 // which the pool deletes them. Once a minute a deletion notes its schema, and the next such
-// transaction compares it with its own.
+// transaction compares it with its own. Like schemaCheck it opens no rows there.
 type sweptSchema struct {
 	noted    atomic.Pointer[string]
 	throttle backoff.Throttle
@@ -102,13 +102,10 @@ func (c *sweptSchema) compare(ctx context.Context, s *Store, tx Tx) error {
 	if swept == nil {
 		return nil
 	}
-	var schema string
-	if err := scanRow(ctx, tx, s.dialect.currentSchema, nil, &schema); err != nil {
-		return s.wrapError("finding the schema", err)
-	}
-	if schema != *swept {
+	switched, err := execAndCount(ctx, tx, s.dialect.inOtherSchema, []any{*swept})
+	if switched > 0 {
 		sqlcommon.Warn(ctx, s.logger, "sqlstore: claims are written in a schema from which this store deletes no expired ones",
-			"schema", schema, "deleting_in", *swept, "hint", "give each schema a store of its own, with WithSchema")
+			"deleting_in", *swept, "hint", "give each schema a store of its own, with WithSchema")
 	}
-	return nil
+	return s.wrapError("finding the schema", err)
 }

@@ -54,8 +54,8 @@ const (
 		current_setting('idle_in_transaction_session_timeout'), '0'), '1min'), true)`
 
 	// PostgresOldestExpired is the query of [SweepCursor.Advance], with the position as $1.
-	PostgresOldestExpired = `SELECT (extract(epoch FROM coalesce(oldest, now())) * 1000000)::bigint, oldest IS NOT NULL
-		FROM (SELECT (SELECT expires_at ` + postgresExpired + ` LIMIT 1) AS oldest) expired`
+	PostgresOldestExpired = `SELECT (extract(epoch FROM coalesce(min(expires_at), now())) * 1000000)::bigint, count(*) > 0
+		FROM (SELECT expires_at ` + postgresExpired + ` LIMIT 1) oldest`
 
 	// PostgresSweepByAddress deletes at most [SweepSize] expired claims from the position $1 on, and
 	// waits for no transaction. It doesn't read the primary key, which may be far larger than memory.

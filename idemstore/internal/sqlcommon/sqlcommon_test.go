@@ -57,10 +57,12 @@ func TestSweeperWarnsOnceAndNotAtShutdown(t *testing.T) {
 }
 
 func TestSweeperThatFallsBehindGetsHelpAndWarns(t *testing.T) {
+	const maxSweeps = 3
 	results, warnings := make(chan int64), make(chan error, 1)
 	s := Sweeper{
 		Delete: func(context.Context) (int64, error) { return <-results, nil },
 		Warn:   func(_ context.Context, err error) { warnings <- err },
+		Limit:  func() int { return maxSweeps },
 	}
 	write := func(n int) (running int) {
 		for range n / claimsPerSweep {

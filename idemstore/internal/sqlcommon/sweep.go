@@ -16,10 +16,9 @@ const (
 	SweepSize = 1000
 	// claimsPerSweep lets deletion be ten times as fast as writing, so that it catches up.
 	claimsPerSweep = 100
-	// Each lagPerSweep claims by which deletion is behind let one more run at once. Where each row costs
-	// a read from disk, as on MySQL, a single one can't keep up with several writers.
+	// Each lagPerSweep claims by which deletion is behind let one more run at once, up to the Limit.
 	lagPerSweep = 10 * SweepSize
-	maxSweeps   = 4
+	warnLag     = 5 * lagPerSweep
 
 	warnInterval   = time.Minute
 	rewindInterval = time.Hour
@@ -31,6 +30,8 @@ type Sweeper struct {
 	Delete func(context.Context) (deleted int64, err error)
 	// Warn reports a failure of Delete, or that it falls behind, at most once a minute.
 	Warn func(context.Context, error)
+	// Limit returns how many calls of Delete may run at once. nil is 1.
+	Limit func() int
 
 	running  atomic.Int64
 	lag      atomic.Int64 // claims written less those deleted, since no expired one was left
@@ -41,7 +42,10 @@ type Sweeper struct {
 // processes do their share.
 func (s *Sweeper) Wrote(n int) {
 	rounds := (n + rand.N(claimsPerSweep)) / claimsPerSweep
-	allowed := min(1+s.lag.Add(int64(n))/lagPerSweep, maxSweeps)
+	allowed := int64(1)
+	if lag := s.lag.Add(int64(n)); lag >= lagPerSweep && s.Limit != nil {
+		allowed = min(1+lag/lagPerSweep, int64(s.Limit()))
+	}
 	if running := s.running.Load(); rounds > 0 && running < allowed && s.running.CompareAndSwap(running, running+1) {
 		go func() {
 			defer s.running.Add(-1)
@@ -65,7 +69,7 @@ func (s *Sweeper) sweep(rounds int) {
 		switch lag := s.lag.Add(-deleted); {
 		case lag < 0:
 			s.lag.Store(0)
-		case lag > 2*maxSweeps*lagPerSweep && s.warnings.Allow(warnInterval):
+		case lag > warnLag && s.warnings.Allow(warnInterval):
 			s.Warn(ctx, fmt.Errorf("new ones come faster, by %d so far; see docs/sizing.md", lag))
 		}
 	}

@@ -173,10 +173,10 @@ func TestClaimsThatAreNeverDeletedAreLogged(t *testing.T) {
 				a.first("k", func(context.Context) ([]byte, error) { return nil, nil })
 				store := newStore()
 				require.NoError(t, begin(t.Context(), func(ctx context.Context, tx Tx) error {
-					_, err := store.First(ctx, tx, "billing", idem.ID("m"))
+					_, err := store.First(ctx, execOnly{tx.(*sql.Tx)}, "billing", idem.ID("m"))
 					return err
 				}))
-				assert.Len(t, log.Lines("deletes no expired ones", schema), warnings)
+				assert.Len(t, log.Lines("deletes no expired ones", home), warnings)
 			}
 		})
 	}
