@@ -1,6 +1,7 @@
 package idemnats
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,8 +47,8 @@ func (r *router) find(ctx context.Context, from origin, stored string) (route, e
 	}
 	config := view.config
 	if subject, ok := inputSubject(config, stored); ok {
-		if !selects(r.consumer(ctx, view, from), stored) {
-			return route{}, astray(from, stored)
+		if consumer, err := r.consumer(ctx, view, from); err != nil || !selects(consumer, stored) {
+			return route{}, cmp.Or(err, astray(from, stored))
 		}
 		return route{subject: subject, stored: stored, direct: true}, nil
 	}

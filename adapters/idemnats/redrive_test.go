@@ -132,7 +132,20 @@ func TestRedriveKeepsALetterThatWouldMissItsOrigin(t *testing.T) {
 
 			_, err := Redrive(t.Context(), q.js, q.deadPrefix())
 			require.ErrorIs(t, err, idemdlq.ErrRefused)
-			require.Equal(t, 1, q.length(dead))
+
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			interrupted, err := jetstream.New(q.js.Conn(), jetstream.WithClientTrace(&jetstream.ClientTrace{
+				RequestSent: func(subject string, _ []byte) {
+					if strings.Contains(subject, ".CONSUMER.INFO.") {
+						cancel()
+					}
+				},
+			}))
+			require.NoError(t, err)
+			_, err = Redrive(ctx, interrupted, q.deadPrefix())
+			require.Error(t, err)
+			require.Equal(t, 1, q.length(dead), "also if the consumer can't be looked up")
 		})
 	}
 }

@@ -30,12 +30,11 @@ func (r *router) view(ctx context.Context, name string) (streamView, error) {
 		return view, nil
 	}
 	view, err := openView(ctx, r.js, name)
-	denied := errors.Is(err, nats.ErrPermissionViolation) || errors.Is(err, nats.ErrNoResponders) // or not imported
 	switch {
 	case errors.Is(err, jetstream.ErrStreamNotFound):
 		view.missing = true
 	case err == nil, errors.Is(err, jetstream.ErrInvalidStreamName):
-	case !denied:
+	case !isDenied(err):
 		return view, fmt.Errorf("reading stream %q: %w", name, err)
 	case r.allowUnverified:
 		logging.Log(ctx, nil, slog.LevelWarn, "idemnats: a redrive can't check that its messages keep their subjects", "stream", name,
@@ -66,18 +65,29 @@ func openView(ctx context.Context, js jetstream.JetStream, name string) (streamV
 
 // consumer looks an origin's consumer up, once for each redrive. One that is deleted, or that the
 // user may not see, has no filter.
-func (r *router) consumer(ctx context.Context, view streamView, from origin) jetstream.ConsumerConfig {
+func (r *router) consumer(ctx context.Context, view streamView, from origin) (jetstream.ConsumerConfig, error) {
 	config, known := r.consumers[from]
 	if known || view.messages == nil {
-		return config
+		return config, nil
 	}
 	ctx, cancel := untilDenied(ctx, r.js.Conn(), ".CONSUMER.INFO."+from.stream+"."+from.consumer)
 	defer cancel()
-	if consumer, err := view.messages.Consumer(ctx, from.consumer); err == nil {
+	consumer, err := view.messages.Consumer(ctx, from.consumer)
+	switch {
+	case err == nil:
 		config = consumer.CachedInfo().Config
+	case errors.Is(err, jetstream.ErrConsumerNotFound), errors.Is(err, jetstream.ErrNotPullConsumer),
+		errors.Is(err, jetstream.ErrInvalidConsumerName), isDenied(cmp.Or(context.Cause(ctx), err)):
+	default:
+		return config, fmt.Errorf("reading consumer %q: %w", from.consumer, err)
 	}
 	r.consumers[from] = config
-	return config
+	return config, nil
+}
+
+// isDenied is also true of an API that the account hasn't imported.
+func isDenied(err error) bool {
+	return errors.Is(err, nats.ErrPermissionViolation) || errors.Is(err, nats.ErrNoResponders)
 }
 
 // verify returns an error if a message was stored where its consumer doesn't get it. A client can't
