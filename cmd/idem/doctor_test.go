@@ -80,8 +80,8 @@ func TestDoctorChecksTheSetup(t *testing.T) {
 			CREATE TRIGGER fill BEFORE INSERT ON $outbox FOR EACH ROW EXECUTE FUNCTION $outbox()`, "outbox warning schema", "column tenant"},
 		{"postgres", expired + "now() - interval '30 days 1 hour')", "claims warning expired", "30 d ago"},
 		{"mysql", "ALTER TABLE $claims ENGINE = MyISAM", "claims warning schema", "MyISAM"},
-		{"mysql", "ALTER TABLE $outbox MODIFY seq bigint NOT NULL", "outbox error schema", "'seq'"},
-		{"mysql", "ALTER TABLE $outbox ADD tenant int NOT NULL, ADD fine int NOT NULL DEFAULT 0", "outbox error schema", "'tenant'"},
+		{"mysql", "ALTER TABLE $outbox MODIFY seq bigint NOT NULL", "outbox error schema", "seq"},
+		{"mysql", "ALTER TABLE $outbox ADD tenant int NOT NULL, ADD fine int NOT NULL DEFAULT 0", "outbox error schema", "tenant"},
 		{"mysql", expired + "UTC_TIMESTAMP() - INTERVAL 30 DAY)", "claims warning expired", "30 d ago"},
 		{"sqlite", "ALTER TABLE $outbox ADD tenant TEXT NOT NULL", "outbox error schema", "column tenant"},
 		{"sqlite", expired + "(unixepoch() - 30 * 86400) * 1000)", "claims warning expired", "30 d ago"},
@@ -89,9 +89,27 @@ func TestDoctorChecksTheSetup(t *testing.T) {
 		t.Run(c.kind+" "+c.text, func(t *testing.T) {
 			d := databases[c.kind](t).migrated(t)
 			d.exec(t, strings.NewReplacer("$claims", d.table("idem_claims"), "$outbox", d.table("idem_outbox")).Replace(c.change))
+			if c.kind == "mysql" && !strings.Contains(d.variable(t, "version"), "MariaDB") { // only MariaDB refuses the probe
+				c.finding = strings.Replace(c.finding, "error", "warning", 1)
+			}
 			require.Contains(t, requireFindings(t, d.shell, c.finding), c.text)
 		})
 	}
+}
+
+func (d *database) variable(t *testing.T, name string) (value string) {
+	require.NoError(t, d.db.QueryRowContext(t.Context(), "SELECT @@"+name).Scan(&value))
+	return value
+}
+
+func TestDoctorFindsABinaryLogOfStatements(t *testing.T) {
+	t.Parallel()
+	d := newMySQL(t).migrated(t)
+	var want []string
+	if d.variable(t, "log_bin") == "1" { // the default of MySQL, but not of MariaDB
+		want = []string{"claims warning setting"}
+	}
+	requireFindings(t, d.withParam(t, "binlog_format=STATEMENT"), want...)
 }
 
 func TestDoctorFindsCopiesOfTheOutboxUnlessTheSchemaIsNamed(t *testing.T) {
@@ -144,6 +162,13 @@ func TestDoctorChecksPermissions(t *testing.T) {
 		grant("DELETE", "idem_claims")
 		grant("SELECT", "idem_outbox")
 		requireFindings(t, sh)
+
+		databases[d.kind](t).migrated(t) // another service's, which is no copy for this user
+		unnamed := shell{env: sh.env}
+		if d.kind == "postgres" {
+			unnamed.env = []string{sh.env[0] + "&search_path=" + d.schema}
+		}
+		require.Equal(t, "outbox: ok\n", unnamed.run(t, 0, "doctor", "outbox").stdout)
 
 		if d.kind == "postgres" {
 			d.exec(t, "ALTER TABLE "+d.table("idem_claims")+" ENABLE ROW LEVEL SECURITY")

@@ -71,9 +71,11 @@ var setupChecks = []setupCheck{{
 }, {
 	kind:   idemstore.FindingCopies,
 	tables: []string{messagesTable.name},
+	// A table without privileges is another service's. MySQL hides those.
 	queries: map[string]string{
 		"PostgreSQL": `SELECT min(nspname::text), false FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-			WHERE @schema::text = '' AND relname = 'idem_outbox' AND relkind IN ('r', 'p') AND NOT ` + pgIsTable + ` HAVING count(*) > 0`,
+			WHERE @schema::text = '' AND relname = 'idem_outbox' AND relkind IN ('r', 'p') AND NOT ` + pgIsTable + `
+			AND has_table_privilege(c.oid, 'INSERT') HAVING count(*) > 0`,
 		"MySQL": `SELECT MIN(table_schema), false FROM information_schema.tables
 			WHERE @schema = '' AND table_name = 'idem_outbox' AND table_schema <> DATABASE() HAVING COUNT(*) > 0`,
 	},
@@ -88,10 +90,12 @@ var setupChecks = []setupCheck{{
 }, {
 	kind:   idemstore.FindingExpired,
 	tables: []string{claimsTable.name},
+	// The bound ends the scan before the index entries of the claims that were deleted since.
 	queries: map[string]string{
-		"PostgreSQL": `SELECT extract(day FROM now() - min(expires_at))::text, false FROM CLAIMS HAVING min(expires_at) < now() - interval '1 day'`,
-		"MySQL":      `SELECT TIMESTAMPDIFF(DAY, MIN(expires_at), NOW), false FROM CLAIMS HAVING MIN(expires_at) < NOW - INTERVAL 1 DAY`,
-		"SQLite":     `SELECT days, false FROM (SELECT (NOW - min(expires_at)) / 86400000 AS days FROM CLAIMS) WHERE days > 0`,
+		"PostgreSQL": `SELECT extract(day FROM now() - expires_at)::text, false FROM CLAIMS
+			WHERE expires_at < (SELECT now() - interval '1 day') ORDER BY expires_at LIMIT 1`,
+		"MySQL":  `SELECT TIMESTAMPDIFF(DAY, expires_at, NOW), false FROM CLAIMS WHERE expires_at < NOW - INTERVAL 1 DAY ORDER BY expires_at LIMIT 1`,
+		"SQLite": `SELECT (NOW - expires_at) / 86400000, false FROM CLAIMS WHERE expires_at < NOW - 86400000 ORDER BY expires_at LIMIT 1`,
 	},
 	problem: "expired claims aren't deleted: the oldest expired %s d ago",
 	fix:     `nothing, if few claims are written, since writes trigger the deletion; else look for "expired claims can't be deleted" in the log`,
