@@ -58,8 +58,8 @@ RabbitMQ, SQS and Redis need --to. On JetStream each message returns to its subj
 to its topic unless --to is given. On Kafka, JetStream and Redis every consumer group gets the
 messages again, and skips them only while it remembers their ids.
 
-All selected messages go to --to, whatever their origin. The question counts them by origin, and a
-warning follows if some came from elsewhere.
+All selected messages go to --to, whatever their origin. The question counts them by origin, on
+RabbitMQ and SQS only the first 1,000. A warning follows if some came from elsewhere.
 
 A dead letter is removed after the broker has confirmed the new message. An interrupted redrive
 loses nothing and can be repeated; a message may then arrive twice, with the same id.
@@ -190,13 +190,21 @@ func (c *dlqCommand) runRedrive(ctx context.Context, args []string) error {
 	return cmp.Or(err, c.report(verb, int64(moved), "dead letter"))
 }
 
-// preview shows the first of the selected dead letters, and counts all by origin. If it has shown
+// maxHeld ends the count on RabbitMQ and SQS, where it takes each dead letter and has to put it back.
+const maxHeld = 1000
+
+// preview shows the first of the selected dead letters, and counts them by origin. If it has shown
 // all, it returns their ids.
 func (c *dlqCommand) preview(ctx context.Context, queue idemdlq.Queue) (ids []string, _ error) {
+	filter := c.filter
+	if (c.kind == rabbitMQ || c.kind == sqsQueues) && (filter.Limit == 0 || filter.Limit > maxHeld) {
+		filter.Limit = maxHeld
+	}
 	var rows []letterRow
-	counts := origins{}
-	err := c.visit(ctx, queue, c.filter, func(r letterRow) error {
-		if counts[c.originName(r.Origin)]++; len(rows) <= previewRows {
+	counts, seen := origins{}, 0
+	err := c.visit(ctx, queue, filter, func(r letterRow) error {
+		counts[c.originName(r.Origin)]++
+		if seen++; seen <= previewRows {
 			rows, ids = append(rows, r), append(ids, r.ID)
 		}
 		return nil
@@ -209,13 +217,16 @@ func (c *dlqCommand) preview(ctx context.Context, queue idemdlq.Queue) (ids []st
 	} else if len(rows) == 0 {
 		c.stderr.printf("%q has no dead letters now.", c.route.from)
 	}
-	err = preview(rows[:min(len(rows), previewRows)])
-	if len(rows) > previewRows {
+	err = preview(rows)
+	if seen > previewRows {
 		c.stderr.printf("... and more")
 		ids = nil
 	}
 	if len(counts) > 0 {
 		c.stderr.printf("By origin: %v.", counts)
+	}
+	if filter.LimitReached(seen) && !c.filter.LimitReached(seen) {
+		c.stderr.printf("The count has stopped at %d. Any others may have other origins.", seen)
 	}
 	return ids, err
 }

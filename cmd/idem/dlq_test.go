@@ -100,6 +100,19 @@ func TestARedriveCountsByOriginAlsoWhatItDoesntShow(t *testing.T) {
 	orders.awaitCount(t, previewRows+4)
 }
 
+func TestTheCountDoesntHoldAllOfALongQueue(t *testing.T) {
+	testkit.Long(t)
+	t.Parallel()
+	q := newRabbitMQ(t)
+	_, channel := dialRabbitMQ(t)
+	for range 1000 {
+		require.NoError(t, channel.Publish("", q.dead, false, false, amqp.Publishing{}))
+	}
+	publishConfirmed(t, channel, q.dead, amqp.Publishing{})
+	require.Contains(t, q.run(t, exitUsage, q.redrive()...).stderr,
+		"By origin: 1000 without an origin.\nThe count has stopped at 1000. Any others may have other origins.\nThis moves all dead letters")
+}
+
 func TestSwappedTopicsGetAWarning(t *testing.T) {
 	t.Parallel()
 	q := newKafka(t)
