@@ -106,22 +106,22 @@ func parseAddress(text string) (*address, error) {
 	if match := mysqlDSN.FindStringSubmatch(text); match != nil {
 		return &address{scheme: "mysql", dsn: match[1]}, nil
 	}
-	var list []*address
-	for one := range strings.SplitSeq(natsList.ReplaceAllString(text, "\x00$1"), "\x00") {
-		addr, err := parseURL(one)
+	list := strings.Split(natsList.ReplaceAllString(text, "\x00$1"), "\x00")
+	addr, err := parseURL(list[0])
+	if err != nil {
+		return nil, err
+	}
+	for _, one := range list[1:] {
+		other, err := parseURL(one)
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, addr)
-		maps.Copy(list[0].params, addr.params)
-	}
-	if len(list) > 1 {
-		if brokers[list[0].scheme] != jetStream {
-			return nil, errors.New("only NATS takes a list of URLs")
+		if brokers[addr.scheme] != jetStream || len(addr.params) > 0 {
+			return nil, errors.New("only NATS takes a list of URLs, with the parameters of all at its end")
 		}
-		list[0].others = list[1:]
+		addr.others, addr.params = append(addr.others, other), other.params
 	}
-	return list[0], nil
+	return addr, nil
 }
 
 func parseURL(text string) (*address, error) {

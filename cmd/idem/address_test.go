@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -44,7 +45,7 @@ var malformed = []string{
 	"", "sqlite:", "postgres://", "postgres:///db", "redis://:hunter2@", "redis://a,,b", "redis://:6379", "redis://h:0", "redis://h:65536",
 	"postgres://u:hunter2/db", "postgres://u:hunter/2@h/db", "postgres://u:hunter?2@h/db", "postgres://u:hunter%2@h/db",
 	"postgres://h/db?password=a@hunter2", "postgres://h/db?password=a&hunter2", "postgres://h/%zz", "redis://h?tls=true&tls=false",
-	"u:hunter2@/db", "dbname=db password=hunter2", "amqp://u:hunter2@[abc]", "redis://a,nats://hunter2@b",
+	"u:hunter2@/db", "dbname=db password=hunter2", "amqp://u:hunter2@[abc]", "redis://a,nats://hunter2@b", "nats://a?tls=true,nats://b?tls=false",
 	"sqs://eu-west-1?endpoint=", "postgres://h/db?host=", "sqlite:shop.db?_pragma=busy_timeout(5000)",
 }
 
@@ -106,6 +107,16 @@ func TestTheURLOfTheServiceWorks(t *testing.T) {
 	} {
 		brokerShell(broker).run(t, 0, q.list()...)
 	}
+}
+
+func TestTheServersTextFormatsDontMatter(t *testing.T) {
+	t.Parallel()
+	d := newPostgres(t).migrated(t)
+	begun(t, d.store, messageClaim("m"))
+	park(t, d.enqueue(t, "events", idemoutbox.Message{ID: "m", Topic: "receipts", Body: []byte("{}")}), "too large", 1)
+	sh := d.withParam(t, "bytea_output=escape&DateStyle=SQL&IntervalStyle=iso_8601")
+	require.Len(t, sh.json(t, 0, "claims", "unfinished"), 1)
+	require.Equal(t, []string{"{}"}, field(sh.json(t, 0, "outbox", "parked", "events", "--body"), "body"))
 }
 
 func TestPgBouncerNeedsNoParameter(t *testing.T) {

@@ -47,7 +47,7 @@ var secretPatterns = []*regexp.Regexp{
 	regexp.MustCompile(`(?s)(?:nats|tls|wss?|rediss?)(://)([^:]+)(@)`), // a token, or a password as redis-cli takes it
 	regexp.MustCompile(`(?s)(:)(.+)(@(?:tcp\(|unix\(|/))`),
 	regexp.MustCompile(`(?i)[?&]\w*(password=)([^&]+)()`),
-	regexp.MustCompile(`(?is)(password\s*=\s*)('(?:\\.|[^'\\])*'?|[^& ]+)()`),
+	regexp.MustCompile(`(?is)(password\s*=\s*)('(?:\\.|[^'\\])*'?|\S+)()`),
 	regexp.MustCompile(`(?s)^(-p)(.+)()`), // as mysql takes it
 }
 

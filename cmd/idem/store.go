@@ -154,8 +154,9 @@ func postgresConnector(addr *address) (driver.Connector, error) {
 		return nil, exitErrorf(exitUsage, "the URL names no database, as in postgres://HOST/DATABASE")
 	}
 	config.Password = cmp.Or(password, config.Password)
-	if config.DefaultQueryExecMode == pgx.QueryExecModeCacheStatement { // behind PgBouncer, prepared statements would outlive the command
-		config.DefaultQueryExecMode = pgx.QueryExecModeExec
+	// Behind PgBouncer, prepared statements would outlive the command. The mode exec would fail with bytea_output=escape.
+	if config.DefaultQueryExecMode == pgx.QueryExecModeCacheStatement {
+		config.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe
 	}
 	return stdlib.GetConnector(*config), checkVariables(config.RuntimeParams, "sslmode=verify-full")
 }
