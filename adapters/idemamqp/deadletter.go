@@ -73,6 +73,6 @@ func survivesRepublishing(header string) bool {
 	case "CC", "BCC", deliveryCountHeader, "x-acquired-count", streamOffsetHeader, deathsHeader, redrivenToHeader:
 		return false
 	}
-	return !adapter.IsDeadLetterHeader(header) &&
+	return !adapter.DescribesDeadLetter(header) &&
 		!strings.HasPrefix(header, "x-first-death-") && !strings.HasPrefix(header, "x-last-death-")
 }

@@ -44,7 +44,7 @@ func propertyTexts(msg *amqp.Delivery) map[string]string {
 func headerTexts(headers amqp.Table) map[string]string {
 	texts := make(map[string]string, len(headers))
 	for name, value := range headers {
-		if !survivesRepublishing(name) && !adapter.IsDeadLetterHeader(name) {
+		if !survivesRepublishing(name) && !adapter.DescribesDeadLetter(name) {
 			continue
 		}
 		text, ok := exactText(value)

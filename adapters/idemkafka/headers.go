@@ -35,7 +35,7 @@ func newHeader(key, value string) kgo.RecordHeader {
 // earlier rejections have added.
 func forward(r *kgo.Record, topic string, added ...kgo.RecordHeader) *kgo.Record {
 	headers := slices.DeleteFunc(slices.Clone(r.Headers), func(h kgo.RecordHeader) bool {
-		return adapter.IsDeadLetterHeader(h.Key) || h.Key == adapter.FirstIDHeader || h.Key == timestampHeader
+		return adapter.DescribesDeadLetter(h.Key) || h.Key == adapter.FirstIDHeader || h.Key == timestampHeader
 	})
 	return &kgo.Record{Topic: topic, Key: r.Key, Value: r.Value, Headers: append(headers, added...)}
 }

@@ -114,7 +114,7 @@ func (l *DeadLetters) encode(d *Delivery, reason, readID string, limit int) *nat
 func publisherHeaders(all nats.Header) nats.Header {
 	kept := nats.Header{}
 	for name, values := range all {
-		if !strings.HasPrefix(name, "Nats-") && !adapter.IsDeadLetterHeader(name) {
+		if !strings.HasPrefix(name, "Nats-") && !adapter.DescribesDeadLetter(name) {
 			kept[name] = values
 		}
 	}

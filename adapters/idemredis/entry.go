@@ -45,7 +45,7 @@ func (e entry) byName() map[string]string {
 }
 
 func isPublisherField(name string) bool {
-	return !adapter.IsDeadLetterHeader(name) && name != adapter.FirstIDHeader
+	return !adapter.DescribesDeadLetter(name) && name != adapter.FirstIDHeader
 }
 
 // publisherFields returns the fields without those that a rejection or a redrive has added.

@@ -62,7 +62,7 @@ func forwarded(msg types.Message, queueURL string) *sqs.SendMessageInput {
 		MessageAttributes: make(map[string]types.MessageAttributeValue),
 	}
 	for name, value := range msg.MessageAttributes {
-		if !adapter.IsDeadLetterHeader(name) && name != adapter.FirstIDHeader {
+		if !adapter.DescribesDeadLetter(name) && name != adapter.FirstIDHeader {
 			in.MessageAttributes[name] = value
 		}
 	}

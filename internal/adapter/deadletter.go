@@ -21,9 +21,13 @@ const (
 // MaxErrorText is the most bytes that [ErrorText] returns.
 const MaxErrorText = 1000
 
-// IsDeadLetterHeader reports whether name is one of the headers that describe a dead letter.
+// DescribesDeadLetter reports whether name is one of the headers that describe a dead letter.
+func DescribesDeadLetter(name string) bool { return IsDeadLetterHeader(name) || name == ReadIDHeader }
+
+// IsDeadLetterHeader is [DescribesDeadLetter] for earlier releases of the adapters. It must never
+// change, since idemredis has a stored checksum of all other fields.
 func IsDeadLetterHeader(name string) bool {
-	return name == OriginHeader || name == ErrorHeader || name == DeliveriesHeader || name == ReadIDHeader
+	return name == OriginHeader || name == ErrorHeader || name == DeliveriesHeader
 }
 
 // ErrorText returns the value of [ErrorHeader]: one line of valid, printable UTF-8, which every

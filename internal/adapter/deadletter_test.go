@@ -28,6 +28,11 @@ func TestReadIDIsRecordedOnlyWholeAndIfItIsNews(t *testing.T) {
 	require.Empty(t, ReadID(func() (idem.Identity, error) { panic("the cause of the rejection") }))
 }
 
+func TestEarlierAdaptersTakeTheReadIDForAPublishersHeader(t *testing.T) {
+	require.False(t, IsDeadLetterHeader(ReadIDHeader))
+	require.True(t, DescribesDeadLetter(ReadIDHeader))
+}
+
 func FuzzErrorHeader(f *testing.F) {
 	f.Add("two\r\nlines", uint16(100))
 	f.Add(strings.Repeat("ä", 600), uint16(21))

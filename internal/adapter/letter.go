@@ -23,7 +23,7 @@ func NewLetter(id string, headers map[string]string, body []byte) idemdlq.Letter
 	if deliveries, err := strconv.Atoi(headers[DeliveriesHeader]); err == nil {
 		letter.Deliveries = deliveries
 	}
-	maps.DeleteFunc(headers, func(name, _ string) bool { return IsDeadLetterHeader(name) || name == FirstIDHeader })
+	maps.DeleteFunc(headers, func(name, _ string) bool { return DescribesDeadLetter(name) || name == FirstIDHeader })
 	return letter
 }
 
