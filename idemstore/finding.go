@@ -20,7 +20,7 @@ const (
 	FindingSetting    FindingKind = "setting" // of the server, such as Redis's eviction policy
 	FindingNoRelay    FindingKind = "no-relay"
 	FindingParked     FindingKind = "parked"
-	FindingFailing    FindingKind = "failing"   // a message of an outbox keeps being retried
+	FindingFailing    FindingKind = "failing"   // a message of an outbox keeps being retried, or has waited long
 	FindingExpired    FindingKind = "expired"   // claims that should have been deleted
 	FindingCopies     FindingKind = "copies"    // of the outbox's table, in other schemas
 	FindingUnchecked  FindingKind = "unchecked" // the server has refused a check

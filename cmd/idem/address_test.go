@@ -94,7 +94,7 @@ func TestTheURLOfTheServiceWorks(t *testing.T) {
 	for _, store := range []string{
 		fmt.Sprintf("host=%s port=%d user=%s password='%s' dbname=%s search_path=%s pool_max_conns=4",
 			pg.Host, pg.Port, pg.User, pg.Password, pg.Database, postgres.schema),
-		fmt.Sprintf("postgres://%s@/%s?host=%s&port=%d&search_path=%s&pool_max_conns=4\r",
+		fmt.Sprintf("postgres://%s@/%s?host=%s&port=%d&search_path=%s&pool_max_conns=4&binary_parameters=yes\r",
 			url.UserPassword(pg.User, pg.Password), pg.Database, pg.Host, pg.Port, postgres.schema),
 		my.FormatDSN(), maria.url + "?tls=preferred&charset=utf8mb4,utf8 ",
 		"redis://" + redisAddr + "/1?dial_timeout=3s", "unix://" + socket + "?db=1",

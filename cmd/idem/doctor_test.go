@@ -78,6 +78,12 @@ func TestDoctorChecksTheSetup(t *testing.T) {
 		{"postgres", `ALTER TABLE $outbox ADD tenant text NOT NULL;
 			CREATE FUNCTION $outbox() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.tenant = 1; RETURN NEW; END';
 			CREATE TRIGGER fill BEFORE INSERT ON $outbox FOR EACH ROW EXECUTE FUNCTION $outbox()`, "outbox warning schema", "column tenant"},
+		{"postgres", "ALTER TABLE $claims DROP CONSTRAINT idem_claims_pkey, ADD PRIMARY KEY (id) DEFERRABLE", "claims error schema", "primary key"},
+		{"postgres", `ALTER TABLE $claims RENAME TO plain; CREATE TABLE $claims (LIKE $schema.plain INCLUDING ALL) PARTITION BY HASH (id);
+			CREATE TABLE $schema.half PARTITION OF $claims FOR VALUES WITH (MODULUS 2, REMAINDER 0)`, "claims error schema", "only 50 %"},
+		{"postgres", `INSERT INTO $outbox_leases VALUES ('events', 'hung', now() + interval '1 year');
+			INSERT INTO $outbox (outbox, id, topic, msg_key, headers, size, lane, created_at) VALUES ('events', 'e', 't', '', '{}', 1, 1, now() - interval '9 h')`,
+			"outbox warning failing", "has waited for 9h"},
 		{"postgres", expired + "now() - interval '30 days 1 hour')", "claims warning expired", "30 d ago"},
 		{"mysql", "ALTER TABLE $claims ENGINE = MyISAM", "claims warning schema", "MyISAM"},
 		{"mysql", "ALTER TABLE $outbox MODIFY seq bigint NOT NULL", "outbox error schema", "seq"},
@@ -88,7 +94,7 @@ func TestDoctorChecksTheSetup(t *testing.T) {
 	} {
 		t.Run(c.kind+" "+c.text, func(t *testing.T) {
 			d := databases[c.kind](t).migrated(t)
-			d.exec(t, strings.NewReplacer("$claims", d.table("idem_claims"), "$outbox", d.table("idem_outbox")).Replace(c.change))
+			d.exec(t, strings.NewReplacer("$schema", d.schema, "$claims", d.table("idem_claims"), "$outbox", d.table("idem_outbox")).Replace(c.change))
 			if c.kind == "mysql" && !strings.Contains(d.variable(t, "version"), "MariaDB") { // only MariaDB refuses the probe
 				c.finding = strings.Replace(c.finding, "error", "warning", 1)
 			}

@@ -154,6 +154,7 @@ func postgresConnector(addr *address) (driver.Connector, error) {
 		return nil, exitErrorf(exitUsage, "the URL names no database, as in postgres://HOST/DATABASE")
 	}
 	config.Password = cmp.Or(password, config.Password)
+	delete(config.RuntimeParams, "binary_parameters") // lib/pq's own, which pgx would send to the server
 	// Behind PgBouncer, prepared statements would outlive the command. The mode exec would fail with bytea_output=escape.
 	if config.DefaultQueryExecMode == pgx.QueryExecModeCacheStatement {
 		config.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe

@@ -164,19 +164,30 @@ func (o *Outbox) diagnose(ctx context.Context, found *findings) error {
 			Fix:     `read their errors with "idem outbox parked", then retry or discard them`,
 		})
 	}
-	return o.diagnoseFailing(ctx, found)
+	explained := !lease.Held() || stats.Parked > 0
+	failing, err := o.diagnoseFailing(ctx, found)
+	if !explained && !failing && stats.OldestAge >= slowAge {
+		found.add(idemstore.Finding{
+			Kind:    idemstore.FindingFailing,
+			Warning: true,
+			Problem: fmt.Sprintf("a message of the outbox %q has waited for %v without an error", o.Name(), stats.OldestAge.Round(time.Second)),
+			Fix:     `read the relay's log, and see with "idem outbox stats" whether the backlog shrinks and the lease ends soon`,
+		})
+	}
+	return err
 }
 
 // A failing message is reported from this age, or after so many attempts. Before, it may be a hiccup.
 const (
 	stuckAge      = time.Minute
 	stuckAttempts = 10
+	slowAge       = 10 * time.Minute // for one that hasn't failed
 )
 
-func (o *Outbox) diagnoseFailing(ctx context.Context, found *findings) error {
+func (o *Outbox) diagnoseFailing(ctx context.Context, found *findings) (reported bool, err error) {
 	oldest, err := o.table.Failing(ctx, 0, 1)
 	if len(oldest) == 0 || oldest[0].Age < stuckAge && oldest[0].Attempts < stuckAttempts {
-		return err
+		return false, err
 	}
 	rec := oldest[0]
 	found.add(idemstore.Finding{
@@ -186,5 +197,5 @@ func (o *Outbox) diagnoseFailing(ctx context.Context, found *findings) error {
 			o.Name(), rec.Seq, rec.Topic, rec.Age.Round(time.Second), rec.LastError),
 		Fix: `fix what the error names; "idem outbox failing" lists all such messages`,
 	})
-	return nil
+	return true, nil
 }

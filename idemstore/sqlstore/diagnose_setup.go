@@ -38,6 +38,14 @@ var setupChecks = []setupCheck{{
 	problem: "the table %s, so a crash or a rollback loses or repeats work",
 	fix:     "ALTER TABLE with SET LOGGED on PostgreSQL, or with ENGINE = InnoDB on MySQL",
 }, {
+	kind: idemstore.FindingSchema,
+	queries: map[string]string{"PostgreSQL": `SELECT floor(100 * share)::text, true FROM pg_partitioned_table JOIN pg_class c ON c.oid = partrelid,
+		LATERAL (SELECT round(coalesce(sum(1.0 / substring(pg_get_expr(p.relpartbound, p.oid) FROM 'modulus ([0-9]+)')::int), 0), 9) AS share
+			FROM pg_inherits JOIN pg_class p ON p.oid = inhrelid WHERE inhparent = c.oid) partitions
+		WHERE partstrat = 'h' AND share < 1 AND ` + pgIsTable},
+	problem: "its hash partitions take only %s %% of the rows",
+	fix:     "CREATE TABLE with PARTITION OF for each missing remainder",
+}, {
 	kind: idemstore.FindingPermission,
 	queries: map[string]string{"PostgreSQL": `SELECT current_user::text, true FROM pg_class c WHERE ` + pgIsTable + `
 		AND row_security_active(c.oid) AND NOT EXISTS (SELECT FROM pg_policy, unnest(polroles) role
