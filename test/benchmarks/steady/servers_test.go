@@ -132,7 +132,8 @@ func startInnoDB(t testing.TB, program, installer, installFlag string) *server {
 	dir, port := dataDir(t), testkit.FreePort(t)
 	me, err := user.Current()
 	require.NoError(t, err)
-	flags := []string{"--no-defaults", "--user=" + me.Username, "--datadir=" + dir + "/data", "--innodb-flush-log-at-trx-commit=0"}
+	// A server that starts deletes all temporary tables in its tmpdir, also those of another server.
+	flags := []string{"--no-defaults", "--user=" + me.Username, "--datadir=" + dir + "/data", "--tmpdir=" + dir, "--innodb-flush-log-at-trx-commit=0"}
 	output, err := exec.Command(installer, append(flags, installFlag)...).CombinedOutput()
 	require.NoError(t, err, "%s", output)
 	flags = append(flags, "--bind-address=127.0.0.1", "--port="+port, "--socket="+dir+"/sock", "--loose-mysqlx=OFF", "--skip-log-bin",
