@@ -136,6 +136,13 @@ func TestKeysOfAllFormsDifferAndKeepTheirHashWhenStored(t *testing.T) {
 	}
 }
 
+func TestADozenDestinationsTakeNoRoomInAKey(t *testing.T) {
+	keys := Keys{Seed: seed}
+	for i := range 12 {
+		require.Equal(t, "id", keys.Make("id", fmt.Sprint("queue-", i), new(Scratch)).text)
+	}
+}
+
 func TestBothPartsOfAKeySpreadItOverTheShards(t *testing.T) {
 	const shards = 64
 	for name, keyOf := range map[string]func(string) Key{

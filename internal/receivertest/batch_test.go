@@ -304,6 +304,8 @@ func TestOnlyTheMessagesThatHangAreRejected(t *testing.T) {
 				for _, d := range s.deliveries {
 					require.Equal(t, map[bool]Outcome{true: Reject, false: Ack}[hangs(d.id.ID)], d.Settled(), d.id.ID)
 				}
+				batched := slices.Concat(slices.DeleteFunc(s.calls, func(ids []string) bool { return len(ids) == 1 })...)
+				require.Len(t, slices.Compact(slices.Sorted(slices.Values(batched))), len(batched), "after a timeout, retries run alone")
 			})
 		})
 	}
