@@ -1,0 +1,236 @@
+package dynamostore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/dynamodb"
+	"github.com/aws/aws-sdk-go-v2/service/dynamodb/types"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/logging"
+)
+
+const (
+	// lease is how long the claim of a dead process keeps its work from running again.
+	lease = 15 * time.Second
+	// callTimeout bounds a call with its retries. The SDK has no limit of its own.
+	callTimeout = 10 * time.Second
+)
+
+// InTx returns a Runner that commits the claim, the result, and what the work has passed to [Write]
+// in one transaction: all of them are there, or none is. A write through the client commits alone,
+// and again on each retry.
+//
+// The claim comes first, so duplicates get [idemstore.ErrRunning]. It is renewed while the work runs,
+// and ends 15 seconds after its process has died. Only the claim's holder can commit, so the writes
+// are made once even if the replicas' clocks differ.
+//
+// The work's reads aren't isolated, so give its writes conditions. A condition that fails is an error
+// of Run, and so is a write that DynamoDB finds invalid. Any other refusal, such as a conflict or
+// throttling, is [idem.Transient].
+//
+// A Run inside the work of another one has a transaction of its own, which commits first.
+func (s *Store) InTx() idemstore.Runner { return inTx{s} }
+
+type inTx struct{ store *Store }
+
+// Run implements [idemstore.Runner].
+func (r inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
+	if keep <= 0 {
+		return nil, fmt.Errorf("%w: dynamostore: keep is %v, but must be greater than 0", idem.ErrInvalidOption, keep)
+	}
+	c.Token = idemstore.NewToken()
+	t := &transaction{store: r.store, claim: c, keep: keep}
+	defer t.release(ctx) //nolint:errcheck // it logs the error
+	if rec, err := t.begin(ctx); rec != nil || err != nil {
+		return rec, err
+	}
+	result, items, err := t.runWork(ctx, work)
+	if err != nil {
+		return nil, err
+	}
+	if err := t.commit(ctx, result, items); err != nil {
+		if rec, err := t.resolveFailure(ctx, err); rec != nil || err != nil {
+			return rec, err
+		}
+	}
+	idemstore.Committed(ctx)
+	if len(items) == 0 && !r.store.warnedUnused.Swap(true) {
+		logging.Log(ctx, nil, slog.LevelWarn, "dynamostore: work has succeeded without calling Write; what it writes through the client is committed alone")
+	}
+	return nil, nil
+}
+
+// transaction is one Run.
+type transaction struct {
+	store *Store
+	claim idemstore.Claim
+	keep  time.Duration
+	held  bool // the table may have the claim as running
+}
+
+// claims reports whether there is a claim. Work without an ID has none.
+func (t *transaction) claims() bool { return t.claim.ID != idemstore.ID{} }
+
+// begin returns nil, nil if the work may run.
+func (t *transaction) begin(ctx context.Context) (*idemstore.Record, error) {
+	if ctx.Err() != nil || !t.claims() {
+		return nil, ctx.Err()
+	}
+	limited, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	won, err := t.store.Claim(limited, t.claim, lease)
+	t.held = won || err != nil && ctx.Err() != nil // a caller that hangs up will soon try again
+	if err != nil {
+		return nil, err
+	}
+	if won {
+		return nil, ctx.Err()
+	}
+	rec, found, err := t.store.Lookup(limited, t.claim.ID)
+	switch {
+	case err != nil:
+		return nil, err
+	case !found: // it has just been released
+		return nil, idemstore.ErrRunning
+	}
+	return rec.Answer(t.claim)
+}
+
+func (t *transaction) runWork(ctx context.Context, work func(context.Context) ([]byte, error)) ([]byte, []types.TransactWriteItem, error) {
+	if t.claims() {
+		ctx = idemstore.WithID(ctx, t.claim.ID)
+		defer t.keepRenewing(ctx)()
+	}
+	w := new(writes)
+	result, err := work(context.WithValue(ctx, writesKey{}, w))
+	items, writeErr := w.end()
+	if err == nil {
+		err = writeErr
+	}
+	return result, items, err
+}
+
+// keepRenewing returns a function that waits for the last renewal, which must not overtake the
+// commit or the release.
+func (t *transaction) keepRenewing(ctx context.Context) (stop func()) {
+	working, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var renewals sync.WaitGroup
+	renewals.Add(1)
+	go func() {
+		defer renewals.Done()
+		for backoff.Sleep(working, lease/3) {
+			limited, cancel := detach(ctx)
+			if _, err := t.store.Renew(limited, t.claim, lease); err != nil { // a lost claim shows at the commit
+				logging.Log(ctx, nil, slog.LevelWarn, "dynamostore: a claim can't be renewed", "error", err)
+			}
+			cancel()
+		}
+	}()
+	return func() {
+		cancel()
+		renewals.Wait()
+	}
+}
+
+// commit puts the claim last, so that the positions in DynamoDB's error are those of the work's writes.
+func (t *transaction) commit(ctx context.Context, result []byte, items []types.TransactWriteItem) error {
+	ctx, cancel := detach(ctx)
+	defer cancel()
+	if t.claims() {
+		claim, err := t.store.newDoneItem(ctx, t.claim, result, t.keep)
+		if err != nil {
+			return err
+		}
+		items = append(slices.Clip(items), types.TransactWriteItem{Put: &types.Put{
+			TableName: &t.store.table, Item: claim, ConditionExpression: aws.String(isRunning), ExpressionAttributeValues: holderOf(t.claim),
+		}})
+	}
+	if len(items) == 0 {
+		return nil
+	}
+	if _, err := t.store.client.TransactWriteItems(ctx, &dynamodb.TransactWriteItemsInput{TransactItems: items}); err != nil {
+		return fmt.Errorf("dynamostore: commit: %w", err)
+	}
+	t.held = false
+	return nil
+}
+
+// resolveFailure returns nil, nil if the commit was made after all, as before a retry of the SDK. The
+// release comes first, since after it a commit that is still on its way fails its condition.
+func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemstore.Record, error) {
+	rec, found, inDoubt := idemstore.Record{}, false, true
+	if t.claims() {
+		releaseErr := t.release(ctx)
+		limited, cancel := detach(ctx)
+		defer cancel()
+		var err error
+		rec, found, err = t.store.Lookup(limited, t.claim.ID)
+		inDoubt = releaseErr != nil || err != nil
+	}
+	switch mine := rec.Token == t.claim.Token; {
+	case mine && rec.Done:
+		return nil, nil
+	case found && !mine:
+		return rec.Answer(t.claim)
+	case t.isWorksFault(cause):
+		return nil, cause
+	case inDoubt && !isRefusal(cause):
+		if !t.claims() {
+			idemstore.Committed(ctx) // it may be, and no claim would stop a second run
+		}
+		return nil, idem.Transient(fmt.Errorf("%w: %w", idemstore.ErrUnknown, cause))
+	}
+	return nil, idem.Transient(cause)
+}
+
+// isWorksFault reports whether one of the work's own writes is invalid, or has failed its condition.
+func (t *transaction) isWorksFault(err error) bool {
+	var canceled *types.TransactionCanceledException
+	if !errors.As(err, &canceled) {
+		return errorCode(err) == "ValidationException"
+	}
+	reasons := canceled.CancellationReasons
+	if t.claims() && len(reasons) > 0 {
+		reasons = reasons[:len(reasons)-1]
+	}
+	return slices.ContainsFunc(reasons, func(reason types.CancellationReason) bool {
+		code := aws.ToString(reason.Code)
+		return code == "ConditionalCheckFailed" || code == "ValidationError" || code == "ItemCollectionSizeLimitExceeded"
+	})
+}
+
+// isRefusal reports whether DynamoDB has said that nothing was committed.
+func isRefusal(err error) bool {
+	return hasType[*types.TransactionCanceledException](err) || hasType[*types.ResourceNotFoundException](err) ||
+		errorCode(err) == "AccessDeniedException"
+}
+
+// release does nothing the second time, or after the commit.
+func (t *transaction) release(ctx context.Context) error {
+	if !t.held {
+		return nil
+	}
+	t.held = false
+	ctx, cancel := detach(ctx)
+	defer cancel()
+	err := t.store.Release(ctx, t.claim)
+	if err != nil {
+		logging.Log(ctx, nil, slog.LevelWarn, "dynamostore: a claim can't be released, so its work waits for the lease", "lease", lease, "error", err)
+	}
+	return err
+}
+
+// detach is for calls that don't end with the request: a caller that hangs up is one that will try again.
+func detach(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+}

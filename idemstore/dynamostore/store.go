@@ -1,0 +1,164 @@
+// Package dynamostore keeps claims in Amazon DynamoDB. A [Store] serves the shared guard and
+// [idemstore.ClaimFirst], and [Store.InTx] commits a claim together with the handler's writes.
+//
+// The table has the partition key "id", a string, and no sort key. Its TTL attribute is
+// "expiration". The package was tested on moto, an emulator, and not on AWS.
+package dynamostore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/dynamodb"
+	"github.com/aws/aws-sdk-go-v2/service/dynamodb/types"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
+)
+
+// Store keeps claims in a table. It is an [idemstore.Store]. Any number of goroutines may use it.
+//
+// A condition can't read DynamoDB's clock, so claims end by the clocks of the replicas.
+type Store struct {
+	client *dynamodb.Client
+	table  string
+	now    func() time.Time
+
+	warnedUnused atomic.Bool
+}
+
+var _ idemstore.Store = (*Store)(nil)
+
+// Option sets up a Store.
+type Option func(*Store)
+
+// WithClock replaces the system's clock, for tests.
+func WithClock(c idem.Clock) Option {
+	return func(s *Store) {
+		if c != nil {
+			s.now = c.Now
+		}
+	}
+}
+
+// New returns a store on the table with that name or ARN. It sends no request: see [Store.Check].
+func New(client *dynamodb.Client, table string, opts ...Option) *Store {
+	s := &Store{client: client, table: table, now: time.Now}
+	for _, opt := range opts {
+		opt(s)
+	}
+	return s
+}
+
+// Conditions. TTL deletes an item days late, so each of them checks the claim's end itself.
+const (
+	isFree    = "attribute_not_exists(id) OR ends <= :now"
+	isMine    = "holder = :holder"
+	isRunning = isMine + " AND attribute_not_exists(done)"
+	// isRepeat finds the claim that this very request has written, before the SDK repeated it.
+	isRepeat = isRunning + " AND ends = :ends"
+)
+
+// Claim writes c as running and reports whether it did.
+func (s *Store) Claim(ctx context.Context, c idemstore.Claim, lease time.Duration) (bool, error) {
+	claim := s.newItem(c, lease)
+	won, err := s.putIf(ctx, claim, isFree+" OR "+isRepeat, item{":holder": claim[holderName], ":ends": claim[endsName]})
+	if hasType[*types.TransactionConflictException](err) { // its holder is committing
+		return false, nil
+	}
+	return won, s.wrapError("claim", err)
+}
+
+// Renew makes a running claim last for lease from now.
+func (s *Store) Renew(ctx context.Context, c idemstore.Claim, lease time.Duration) (bool, error) {
+	held, err := s.putIf(ctx, s.newItem(c, lease), isFree+" OR "+isRunning, holderOf(c))
+	return held, s.wrapError("renew", err)
+}
+
+// Complete makes c done for keep from now.
+func (s *Store) Complete(ctx context.Context, c idemstore.Claim, result []byte, keep time.Duration) error {
+	claim, err := s.newDoneItem(ctx, c, result, keep)
+	if err != nil {
+		return err
+	}
+	mine, err := s.putIf(ctx, claim, isFree+" OR "+isMine, holderOf(c))
+	if err == nil && !mine {
+		return idemstore.ErrLost
+	}
+	return s.wrapError("complete", err)
+}
+
+// Release removes c if it is running.
+func (s *Store) Release(ctx context.Context, c idemstore.Claim) error {
+	_, err := s.deleteIf(ctx, c.ID, isRunning, holderOf(c))
+	return s.wrapError("release", err)
+}
+
+// Forget removes a claim, running or done, and reports whether there was one. The further items of a
+// large result stay until they expire.
+func (s *Store) Forget(ctx context.Context, id idemstore.ID) (bool, error) {
+	found, err := s.deleteIf(ctx, id, "ends > :now", item{":now": number(s.now().UnixMicro())})
+	return found, s.wrapError("forget", err)
+}
+
+// Lookup returns the claim of that ID.
+func (s *Store) Lookup(ctx context.Context, id idemstore.ID) (idemstore.Record, bool, error) {
+	claim, err := s.get(ctx, keyOf(id))
+	if err != nil || claim == nil {
+		return idemstore.Record{}, false, s.wrapError("look-up", err)
+	}
+	rec, err := recordOf(id, claim, s.now())
+	if err != nil || rec.Left <= 0 {
+		return idemstore.Record{}, false, s.wrapError("look-up", err)
+	}
+	if rec.Result, err = s.readResult(ctx, rec.Claim, claim); err != nil {
+		return idemstore.Record{}, false, s.wrapError("look-up", err)
+	}
+	return rec, true, nil
+}
+
+// putIf adds :now to the values of the condition, and reports whether that held.
+func (s *Store) putIf(ctx context.Context, claim item, condition string, values item) (bool, error) {
+	values[":now"] = number(s.now().UnixMicro())
+	_, err := s.client.PutItem(ctx, &dynamodb.PutItemInput{
+		TableName: &s.table, Item: claim, ConditionExpression: &condition, ExpressionAttributeValues: values,
+	})
+	return held(err)
+}
+
+func (s *Store) deleteIf(ctx context.Context, id idemstore.ID, condition string, values item) (bool, error) {
+	_, err := s.client.DeleteItem(ctx, &dynamodb.DeleteItemInput{
+		TableName: &s.table, Key: item{idName: text(keyOf(id))}, ConditionExpression: &condition, ExpressionAttributeValues: values,
+	})
+	return held(err)
+}
+
+// held turns the error of a conditional write into whether its condition held.
+func held(err error) (bool, error) {
+	if hasType[*types.ConditionalCheckFailedException](err) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// get returns nil if there is no such item.
+func (s *Store) get(ctx context.Context, key string) (item, error) {
+	out, err := s.client.GetItem(ctx, &dynamodb.GetItemInput{TableName: &s.table, Key: item{idName: text(key)}, ConsistentRead: aws.Bool(true)})
+	if err != nil {
+		return nil, err
+	}
+	return out.Item, nil
+}
+
+func (s *Store) wrapError(verb string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("dynamostore: %s in the table %q: %w", verb, s.table, err)
+}
+
+func hasType[E error](err error) bool { return errors.As(err, new(E)) }
