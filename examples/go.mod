@@ -4,12 +4,19 @@ go 1.26.0
 
 require (
 	connectrpc.com/connect v1.21.1
+	github.com/aws/aws-lambda-go v1.55.1
+	github.com/aws/aws-sdk-go-v2 v1.48.0
+	github.com/aws/aws-sdk-go-v2/config v1.33.21
+	github.com/aws/aws-sdk-go-v2/credentials v1.21.3
+	github.com/aws/aws-sdk-go-v2/service/dynamodb v1.74.1
 	github.com/eclipse/paho.golang v0.24.0
 	github.com/idem-go/idem v0.1.0
 	github.com/idem-go/idem/adapters/idemamqp v0.1.0
 	github.com/idem-go/idem/adapters/idemkafka v0.1.0
+	github.com/idem-go/idem/adapters/idemlambda v0.1.0
 	github.com/idem-go/idem/adapters/idemnats v0.1.0
 	github.com/idem-go/idem/adapters/idemotel v0.1.0
+	github.com/idem-go/idem/idemstore/dynamostore v0.1.0
 	github.com/idem-go/idem/idemstore/pgstore v0.1.0
 	github.com/idem-go/idem/idemstore/redisstore v0.1.0
 	github.com/idem-go/idem/idemstore/sqlstore v0.1.0
@@ -27,6 +34,21 @@ require (
 	gorm.io/driver/postgres v1.6.3
 	gorm.io/gorm v1.31.2
 	modernc.org/sqlite v1.64.0
+)
+
+require (
+	github.com/aws/aws-sdk-go-v2/feature/ec2/imds v1.20.9 // indirect
+	github.com/aws/aws-sdk-go-v2/internal/configsources v1.5.12 // indirect
+	github.com/aws/aws-sdk-go-v2/internal/endpoints/v2 v2.8.12 // indirect
+	github.com/aws/aws-sdk-go-v2/internal/v4a v1.5.12 // indirect
+	github.com/aws/aws-sdk-go-v2/service/internal/accept-encoding v1.13.25 // indirect
+	github.com/aws/aws-sdk-go-v2/service/internal/endpoint-discovery v1.13.12 // indirect
+	github.com/aws/aws-sdk-go-v2/service/internal/presigned-url v1.14.12 // indirect
+	github.com/aws/aws-sdk-go-v2/service/signin v1.14.0 // indirect
+	github.com/aws/aws-sdk-go-v2/service/sso v1.39.5 // indirect
+	github.com/aws/aws-sdk-go-v2/service/ssooidc v1.44.5 // indirect
+	github.com/aws/aws-sdk-go-v2/service/sts v1.53.0 // indirect
+	github.com/aws/smithy-go v1.28.9 // indirect
 )
 
 require (
@@ -98,8 +120,10 @@ replace (
 	github.com/idem-go/idem => ..
 	github.com/idem-go/idem/adapters/idemamqp => ../adapters/idemamqp
 	github.com/idem-go/idem/adapters/idemkafka => ../adapters/idemkafka
+	github.com/idem-go/idem/adapters/idemlambda => ../adapters/idemlambda
 	github.com/idem-go/idem/adapters/idemnats => ../adapters/idemnats
 	github.com/idem-go/idem/adapters/idemotel => ../adapters/idemotel
+	github.com/idem-go/idem/idemstore/dynamostore => ../idemstore/dynamostore
 	github.com/idem-go/idem/idemstore/pgstore => ../idemstore/pgstore
 	github.com/idem-go/idem/idemstore/redisstore => ../idemstore/redisstore
 	github.com/idem-go/idem/idemstore/sqlstore => ../idemstore/sqlstore

@@ -1,0 +1,189 @@
+package idemlambda_test
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/aws/aws-lambda-go/events"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/adapters/idemlambda"
+	"github.com/idem-go/idem/idemid"
+	"github.com/idem-go/idem/internal/adapter"
+	"github.com/idem-go/idem/internal/testkit"
+)
+
+var errDeclined = errors.New("declined")
+
+// event has a message for each word, which is its MessageId and body. Its first letter is its MessageGroupId.
+func event(queue, words string) (e events.SQSEvent) {
+	for word := range strings.FieldsSeq(words) {
+		e.Records = append(e.Records, events.SQSMessage{
+			MessageId: word, Body: word, Attributes: map[string]string{"MessageGroupId": word[:1]},
+			EventSource: "aws:sqs", EventSourceARN: "arn:aws:sqs:eu-central-1:123456789012:" + queue,
+		})
+	}
+	return e
+}
+
+// function has a guard, and records its runs and its log.
+type function struct {
+	idemlambda.Receiver
+	runs testkit.List
+	log  testkit.Log
+}
+
+func newFunction(t *testing.T, handle func(context.Context, *idemlambda.Delivery) error) *function {
+	guard, err := idem.NewGenerational()
+	require.NoError(t, err)
+	f := new(function)
+	f.Guard, f.Logger, f.MaxAttempts = guard, f.log.Logger(), 5
+	f.Handle = func(ctx context.Context, d *idemlambda.Delivery) error {
+		f.runs.Add(d.Msg().Body)
+		return handle(ctx, d)
+	}
+	return f
+}
+
+// failures invokes f with a list of failures, and returns that.
+func (f *function) failures(ctx context.Context, t *testing.T, workers int, e events.SQSEvent, opts ...idemlambda.Option) string {
+	response, err := idemlambda.SQS(&f.Receiver, workers, append(opts, idemlambda.WithBatchItemFailures())...)(ctx, e)
+	require.NoError(t, err)
+	var ids []string
+	for _, failure := range response.BatchItemFailures {
+		ids = append(ids, failure.ItemIdentifier)
+	}
+	return strings.Join(ids, " ")
+}
+
+func succeed(context.Context, *idemlambda.Delivery) error { return nil }
+
+func TestNoFailureIsDeleted(t *testing.T) {
+	for name, fail := range map[string]func(context.Context, *idemlambda.Delivery) error{
+		"error":     func(context.Context, *idemlambda.Delivery) error { return errDeclined },
+		"transient": func(context.Context, *idemlambda.Delivery) error { return idem.Transient(errDeclined) },
+		"reject":    func(context.Context, *idemlambda.Delivery) error { return idem.WithOutcome(nil, idem.Reject) },
+		"requeue":   func(context.Context, *idemlambda.Delivery) error { return idem.WithOutcome(nil, idem.Requeue) },
+		"by itself": func(ctx context.Context, d *idemlambda.Delivery) error { return d.Requeue(ctx, nil) },
+		"panic":     func(context.Context, *idemlambda.Delivery) error { panic("bug") },
+		"Goexit":    func(context.Context, *idemlambda.Delivery) error { runtime.Goexit(); return nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			mended := false
+			f := newFunction(t, func(ctx context.Context, d *idemlambda.Delivery) error {
+				if d.Msg().Body == "a2" && !mended {
+					return fail(ctx, d)
+				}
+				return nil
+			})
+			handler, fifo := idemlambda.SQS(&f.Receiver, 1), event("orders.fifo", "a1 b1 a2 a3 b2")
+			response, err := handler(t.Context(), fifo)
+			require.ErrorContains(t, err, "2 of 5 messages", "Lambda may ignore a list")
+			assert.Empty(t, response.BatchItemFailures)
+			assert.Equal(t, "a2 a3", f.failures(t.Context(), t, 1, fifo))
+			assert.Len(t, f.log.Lines("go back to the queue"), 1)
+			assert.Equal(t, "a2", f.failures(t.Context(), t, 1, event("orders", "a2 a3")), "a standard queue has no order")
+
+			mended = true
+			_, err = handler(t.Context(), fifo)
+			require.NoError(t, err)
+			assert.Equal(t, strings.Fields("a1 a2 b1 b2  a2  a2 a3  a2 a3"), f.runs.Items(), "one attempt in each invocation")
+		})
+	}
+}
+
+func TestWorkersAndGroups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFunction(t, func(context.Context, *idemlambda.Delivery) error {
+			time.Sleep(time.Second)
+			return nil
+		})
+		took := func(e events.SQSEvent) time.Duration {
+			began := time.Now()
+			assert.Empty(t, f.failures(t.Context(), t, 3, e))
+			return time.Since(began)
+		}
+		assert.Equal(t, 2*time.Second, took(event("standard", "a1 a2 a3 a4 a5 a6")))
+		assert.Equal(t, 3*time.Second, took(event("orders.fifo", "a1 a2 a3 b1 c1")))
+		assert.Equal(t, time.Second, took(event("duplicates", "a1 a1 a1")))
+		f.Group = func(d *idemlambda.Delivery) string { return d.Msg().Body[1:2] }
+		assert.Equal(t, 3*time.Second, took(event("grouped", "a1 b1 c1")))
+		assert.Equal(t, "a", f.failures(t.Context(), t, 3, event("panics.fifo", "a b1")))
+	})
+}
+
+func TestTheDeadlineIsNotReached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFunction(t, func(ctx context.Context, d *idemlambda.Delivery) error {
+			if d.Msg().Body == "slow" {
+				<-ctx.Done()
+				time.Sleep(100 * time.Millisecond)
+			}
+			return ctx.Err()
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		began := time.Now()
+		assert.Equal(t, "slow late", f.failures(ctx, t, 1, event("orders", "quick slow late")))
+		assert.Equal(t, 2800*time.Millisecond, time.Since(began), "it waits for the handler")
+		assert.Equal(t, []string{"quick", "slow"}, f.runs.Items())
+	})
+}
+
+func TestAMessageThatRunsElsewhereIsNotWaitedFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, began := newFunction(t, succeed), time.Now()
+		f.Guard.TryBegin(t.Context(), idem.IDAt("a1", "orders.fifo"))
+		assert.Equal(t, "a1 a2", f.failures(t.Context(), t, 1, event("orders.fifo", "a1 a2 b1")))
+		assert.Less(t, time.Since(began), time.Millisecond)
+	})
+}
+
+func TestIdentity(t *testing.T) {
+	for _, c := range []struct {
+		attribute, value, want string
+		opts                   []idemlambda.Option
+	}{
+		{"idem-id", "event-1", "m", nil},
+		{"idem-id", "event-1", "event-1", []idemlambda.Option{idemlambda.WithOutboxID()}},
+		{"Order", "order-1", "order-1", []idemlambda.Option{idemlambda.WithIDFrom(idemid.Header("order"))}},
+		{"other", "", "m", []idemlambda.Option{idemlambda.WithIDFrom(idemid.Header("order"))}},
+		{adapter.FirstIDHeader, adapter.EncodeFirstID("first", "orders", []byte("m")), "first", nil},
+		{adapter.FirstIDHeader, adapter.EncodeFirstID("first", "another queue", []byte("m")), "m", nil},
+	} {
+		var got idem.Identity
+		f := newFunction(t, func(_ context.Context, d *idemlambda.Delivery) (err error) {
+			assert.Empty(t, d.Header(adapter.FirstIDHeader))
+			got, err = d.Identity()
+			return err
+		})
+		e := event("orders", "m")
+		e.Records[0].MessageAttributes = map[string]events.SQSMessageAttribute{c.attribute: {StringValue: &c.value}}
+		assert.Empty(t, f.failures(t.Context(), t, 1, e, c.opts...))
+		assert.Equal(t, idem.IDAt(c.want, "orders"), got)
+		assert.Equal(t, c.attribute == "idem-id" && c.opts == nil, len(f.log.Lines("WithOutboxID")) == 1)
+	}
+}
+
+func TestBadInputFailsTheInvocation(t *testing.T) {
+	r, sqs, sns := &idemlambda.Receiver{Handle: succeed}, event("orders", "m"), event("orders", "m")
+	sns.Records[0].EventSource = "aws:sns"
+	fails := func(_ events.SQSEventResponse, err error) error { return err }
+	for want, err := range map[string]error{
+		"receiver is nil": fails(idemlambda.SQS(nil, 1)(t.Context(), sqs)),
+		"0 workers":       fails(idemlambda.SQS(r, 0)(t.Context(), sqs)),
+		"Handle is nil":   fails(idemlambda.SQS(&idemlambda.Receiver{}, 1)(t.Context(), sqs)),
+		"WithIDFrom(nil)": fails(idemlambda.SQS(r, 1, idemlambda.WithIDFrom(nil))(t.Context(), sqs)),
+		"no records":      fails(idemlambda.SQS(r, 1)(t.Context(), events.SQSEvent{})),
+		`"aws:sns"`:       fails(idemlambda.SQS(r, 1)(t.Context(), sns)),
+	} {
+		assert.ErrorContains(t, err, want)
+	}
+}
