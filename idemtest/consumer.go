@@ -35,6 +35,10 @@ type Consumer[D idem.Delivery] struct {
 	// called before Run.
 	Misconfigure func(t testing.TB)
 
+	// RequeueKeepsGroup says that a requeued message of a group is retried in memory, and never reaches
+	// the broker's delivery limit. [TestPoison] then leaves out that check.
+	RequeueKeepsGroup bool
+
 	// The following fields are for [TestRun] only.
 
 	// PublishInOrder is Publish for messages that the broker delivers in this order, also across calls.

@@ -48,6 +48,9 @@ func (c *consumerCheck[D]) poisonRequeued() {
 }
 
 func (c *consumerCheck[D]) poisonRequeuedInGroup() {
+	if c.consumer.RequeueKeepsGroup {
+		c.Skip("Consumer.RequeueKeepsGroup is set")
+	}
 	c.needLimit()
 	c.poisonLeavesGroup(idem.WithOutcome(errHandler, idem.Requeue))
 }

@@ -1,0 +1,5 @@
+package idempubsub
+
+import "time"
+
+func init() { probeInterval = 100 * time.Millisecond }
