@@ -26,7 +26,7 @@ var errDeclined = errors.New("declined")
 func event(queue, words string) (e events.SQSEvent) {
 	for word := range strings.FieldsSeq(words) {
 		e.Records = append(e.Records, events.SQSMessage{
-			MessageId: word, Body: word, Attributes: map[string]string{"MessageGroupId": word[:1]},
+			MessageId: word, Body: word, Attributes: map[string]string{"MessageGroupId": word[:1], "ApproximateReceiveCount": "2"},
 			EventSource: "aws:sqs", EventSourceARN: "arn:aws:sqs:eu-central-1:123456789012:" + queue,
 		})
 	}
@@ -134,6 +134,12 @@ func TestTheDeadlineIsNotReached(t *testing.T) {
 		assert.Equal(t, "slow late", f.failures(ctx, t, 1, event("orders", "quick slow late")))
 		assert.Equal(t, 2800*time.Millisecond, time.Since(began), "it waits for the handler")
 		assert.Equal(t, []string{"quick", "slow"}, f.runs.Items())
+
+		ctx, cancel = context.WithTimeout(t.Context(), 15*time.Minute)
+		defer cancel()
+		f.failures(ctx, t, 1, event("orders", "slow"))
+		deadline, _ := ctx.Deadline()
+		assert.Equal(t, 4900*time.Millisecond, time.Until(deadline))
 	})
 }
 
@@ -161,6 +167,7 @@ func TestIdentity(t *testing.T) {
 		var got idem.Identity
 		f := newFunction(t, func(_ context.Context, d *idemlambda.Delivery) (err error) {
 			assert.Empty(t, d.Header(adapter.FirstIDHeader))
+			assert.Equal(t, 2, d.DeliveryCount())
 			got, err = d.Identity()
 			return err
 		})

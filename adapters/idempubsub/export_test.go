@@ -2,4 +2,4 @@ package idempubsub
 
 import "time"
 
-func init() { probeInterval = 100 * time.Millisecond }
+func init() { probeInterval, checkInterval = 100*time.Millisecond, 0 }

@@ -54,6 +54,8 @@ func Run(ctx context.Context, client *pubsub.Client, subscription string, r *Rec
 		return errors.New("idempubsub: Run: the subscription is empty")
 	case r == nil:
 		return errors.New("idempubsub: Run: the receiver is nil")
+	case workers < 1:
+		return fmt.Errorf("%w: idempubsub.Run with %d workers, must be at least 1", idem.ErrInvalidReceiver, workers)
 	}
 	subscriber := client.Subscriber(subscription)
 	s, err := newSource(client, subscriber.String(), r, opts)

@@ -31,11 +31,13 @@ import (
 // doesn't. A new stream gets all that aren't acked, in order. The ack id of a message is its position.
 type eager struct {
 	pb.UnimplementedSubscriberServer
-	client *pubsub.Client
-	msgs   []*pb.PubsubMessage
-	fail   chan error // ends the stream
-	nacks  testkit.List
-	acked  sync.Map
+	client     *pubsub.Client
+	msgs       []*pb.PubsubMessage
+	fail       chan error // ends the stream
+	nacks      testkit.List
+	extensions testkit.List // also those on receipt
+	prefetch   atomic.Int64
+	acked      sync.Map
 }
 
 func newEager(t testing.TB, msgs []*pb.PubsubMessage) *eager {
@@ -58,6 +60,11 @@ func keyed(words string) (msgs []*pb.PubsubMessage) {
 }
 
 func (e *eager) StreamingPull(stream pb.Subscriber_StreamingPullServer) error {
+	request, err := stream.Recv()
+	if err != nil {
+		return err
+	}
+	e.prefetch.Store(request.MaxOutstandingMessages)
 	response := &pb.StreamingPullResponse{SubscriptionProperties: &pb.StreamingPullResponse_SubscriptionProperties{MessageOrderingEnabled: true}}
 	for i, m := range e.msgs {
 		if !e.isAcked(i) {
@@ -91,6 +98,8 @@ func (e *eager) ModifyAckDeadline(_ context.Context, r *pb.ModifyAckDeadlineRequ
 	for _, id := range r.AckIds {
 		if r.AckDeadlineSeconds == 0 {
 			e.nacks.Add(id)
+		} else {
+			e.extensions.Add(id)
 		}
 	}
 	return new(emptypb.Empty), nil
@@ -178,6 +187,15 @@ func TestAStopNacksOnceAndAfterDrain(t *testing.T) {
 	require.NoError(t, <-stopped)
 	assert.True(t, e.isAcked(3))
 	assert.Equal(t, []string{"0"}, e.nacks.Items())
+}
+
+func TestAMessageThatIsHeldIsExtended(t *testing.T) {
+	testkit.Long(t)
+	t.Parallel()
+	e := newEager(t, keyed("a1"))
+	e.start(t, &idempubsub.Receiver{MaxUnsettled: 7, Handle: func(context.Context, *idempubsub.Delivery) error { return errDeclined }})
+	testkit.Eventually(t, "an extension", func() bool { return len(e.extensions.Items()) > 1 })
+	assert.EqualValues(t, 7, e.prefetch.Load())
 }
 
 func TestAHandlerThatOutlastsDrainIsNacked(t *testing.T) {

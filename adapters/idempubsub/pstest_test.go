@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -130,7 +131,7 @@ func newConsumer(t testing.TB) idemtest.Consumer[*idempubsub.Delivery] {
 			}
 		},
 		Run: func(ctx context.Context, r *idempubsub.Receiver, workers int) error {
-			defer s.expireLeases()
+			s.expireLeases()
 			return idempubsub.Run(ctx, s.client, "billing", r, workers, idempubsub.WithOutboxID(), idempubsub.WithDeadLetterTopic("billing-dead"))
 		},
 		Remaining: func(testing.TB) int {
@@ -177,14 +178,12 @@ func TestPublisher(t *testing.T) {
 }
 
 // reactor lets pstest respond unless it returns an error.
-type reactor func(*pb.PublishRequest) error
+type reactor[R any] func(R) error
 
-func (f reactor) React(request any) (bool, any, error) {
-	return false, nil, f(request.(*pb.PublishRequest))
-}
+func (f reactor[R]) React(request any) (bool, any, error) { return false, nil, f(request.(R)) }
 
 func TestPublisherLimits(t *testing.T) {
-	s := newServer(t, pstest.ServerReactorOption{FuncName: "Publish", Reactor: reactor(func(r *pb.PublishRequest) error {
+	s := newServer(t, pstest.ServerReactorOption{FuncName: "Publish", Reactor: reactor[*pb.PublishRequest](func(r *pb.PublishRequest) error {
 		assert.LessOrEqual(t, len(r.Messages), 1000)
 		for _, m := range r.Messages {
 			assert.Equal(t, r.Messages[0].OrderingKey, m.OrderingKey)
@@ -226,14 +225,31 @@ func TestPublisherLimits(t *testing.T) {
 
 func TestATopicWithoutASubscriptionDropsNothing(t *testing.T) {
 	t.Parallel()
-	s := newServer(t)
+	var throttled atomic.Bool
+	s := newServer(t, pstest.ServerReactorOption{FuncName: "ListTopicSubscriptions", Reactor: reactor[*pb.ListTopicSubscriptionsRequest](
+		func(*pb.ListTopicSubscriptionsRequest) error {
+			if throttled.Swap(false) {
+				return status.Error(codes.ResourceExhausted, "throttled")
+			}
+			return nil
+		})})
+	publisher := idempubsub.NewPublisher(s.client)
+	publish := func() error {
+		return publisher.Publish(t.Context(), []idemoutbox.Message{{ID: "e", Topic: "billing-dead"}})[0]
+	}
+	require.NoError(t, publish())
 	s.unsubscribe("dead")
-	err := idempubsub.NewPublisher(s.client).Publish(t.Context(), []idemoutbox.Message{{ID: "e", Topic: "billing-dead"}})[0]
-	require.ErrorContains(t, err, "no subscription")
-	assert.False(t, idemoutbox.IsPermanent(err))
+	require.ErrorContains(t, publish(), "no subscription")
+	assert.False(t, idemoutbox.IsPermanent(publish()))
+	throttled.Store(true)
+	require.ErrorContains(t, publish(), "throttled")
 
 	var log testkit.Log
-	id := s.publish(nil)
+	attributes := map[string]string{"googclient_traceparent": "kept", "google": "dropped"}
+	for i := range 98 {
+		attributes[fmt.Sprint(i)] = "x"
+	}
+	id := s.PublishOrdered(topics+"orders", []byte("5 dollars"), attributes, "ada")
 	r := &idempubsub.Receiver{Logger: log.Logger(), MaxAttempts: 1, Handle: func(context.Context, *idempubsub.Delivery) error { return errDeclined }}
 	testkit.Start(t, func(ctx context.Context) error {
 		return idempubsub.Run(ctx, s.client, "billing", r, 1, idempubsub.WithDeadLetterTopic("billing-dead"))
@@ -242,6 +258,10 @@ func TestATopicWithoutASubscriptionDropsNothing(t *testing.T) {
 	assert.Zero(t, s.Message(id).Acks)
 	s.subscribe(&pb.Subscription{Name: subscriptions + "dead", Topic: topics + "billing-dead"})
 	testkit.Eventually(t, "the dead letter", func() bool { return len(s.deadLetters()) == 1 })
+	letter := s.dead[0]
+	assert.Equal(t, []string{"5 dollars", "ada", "kept", ""},
+		[]string{string(letter.Data), letter.OrderingKey, letter.Attributes["googclient_traceparent"], letter.Attributes["google"]})
+	assert.Len(t, letter.Attributes, 100)
 }
 
 // The roles of a subscriber and a publisher allow neither of these calls.

@@ -35,12 +35,11 @@ const (
 	attributeOverhead = 10 // at most, in the encoding
 )
 
-const (
-	// maxRequests is how many a call of Publish has in flight.
-	maxRequests = 100
-	// checkInterval is how long a topic is trusted to keep its subscription.
-	checkInterval = time.Minute
-)
+// maxRequests is how many a call of Publish has in flight.
+const maxRequests = 100
+
+// checkInterval is how long a topic is trusted to keep its subscription. It is a variable for tests.
+var checkInterval = time.Minute
 
 // Publisher sends the messages of an outbox to Pub/Sub. It is an [idemoutbox.Publisher].
 //
@@ -154,6 +153,7 @@ func (p *Publisher) checkTopic(ctx context.Context, topic string) error {
 	_, err := p.client.TopicAdminClient.ListTopicSubscriptions(ctx, list, gax.WithRetry(nil)).Next()
 	switch {
 	case errors.Is(err, iterator.Done):
+		p.checked.Delete(topic)
 		return errors.New("the topic has no subscription, and would drop the message")
 	case status.Code(err) == codes.PermissionDenied:
 		if !known {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -12,6 +13,7 @@ import (
 	"github.com/aws/smithy-go"
 
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/logging"
 )
 
 // Check returns an error if the table is missing, has another key, or has no TTL on "expiration", or
@@ -33,11 +35,12 @@ func (s *Store) Check(ctx context.Context) error {
 		{"GetItem", func() error { _, _, err := s.Lookup(ctx, trial.ID); return err }},
 		{"DeleteItem", func() error { return s.Release(ctx, trial) }},
 	} {
-		err := step.try()
-		if errorCode(err) == "AccessDeniedException" {
+		switch err := step.try(); {
+		case errorCode(err) == "AccessDeniedException":
 			return fmt.Errorf("dynamostore: the permission dynamodb:%s is missing: %w", step.action, err)
-		}
-		if err != nil {
+		case errorCode(err) == "ThrottlingException": // descriptions have low limits, which many cold starts exceed
+			logging.Log(ctx, nil, slog.LevelWarn, "dynamostore: a check was throttled, and is left out", "action", step.action)
+		case err != nil:
 			return err
 		}
 	}

@@ -5,13 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/dynamodb"
 	"github.com/aws/aws-sdk-go-v2/service/dynamodb/types"
+	"github.com/aws/smithy-go"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
@@ -24,6 +25,8 @@ const (
 	lease = 15 * time.Second
 	// callTimeout bounds a call with its retries. The SDK has no limit of its own.
 	callTimeout = 10 * time.Second
+	// commitAttempts take a second or two, in which a dozen transactions on one item get their turns.
+	commitAttempts = 12
 )
 
 // InTx returns a Runner that commits the claim, the result, and what the work has passed to [Write]
@@ -35,8 +38,8 @@ const (
 // are made once even if the replicas' clocks differ.
 //
 // The work's reads aren't isolated, so give its writes conditions. A condition that fails is an error
-// of Run, and so is a write that DynamoDB finds invalid. Any other refusal, such as a conflict or
-// throttling, is [idem.Transient].
+// of Run, and so is a write that DynamoDB finds invalid. A commit that conflicts with another is
+// repeated for a second or two. After that a conflict is [idem.Transient], like any other refusal.
 //
 // A Run inside the work of another one has a transaction of its own, which commits first.
 func (s *Store) InTx() idemstore.Runner { return inTx{s} }
@@ -59,7 +62,7 @@ func (r inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, wo
 		return nil, err
 	}
 	if err := t.commit(ctx, result, items); err != nil {
-		if rec, err := t.resolveFailure(ctx, err); rec != nil || err != nil {
+		if rec, err := t.resolveFailure(ctx, err, len(items)); rec != nil || err != nil {
 			return rec, err
 		}
 	}
@@ -124,10 +127,9 @@ func (t *transaction) runWork(ctx context.Context, work func(context.Context) ([
 // commit or the release.
 func (t *transaction) keepRenewing(ctx context.Context) (stop func()) {
 	working, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	var renewals sync.WaitGroup
-	renewals.Add(1)
+	stopped := make(chan struct{})
 	go func() {
-		defer renewals.Done()
+		defer close(stopped)
 		for backoff.Sleep(working, lease/3) {
 			limited, cancel := detach(ctx)
 			if _, err := t.store.Renew(limited, t.claim, lease); err != nil { // a lost claim shows at the commit
@@ -138,16 +140,16 @@ func (t *transaction) keepRenewing(ctx context.Context) (stop func()) {
 	}()
 	return func() {
 		cancel()
-		renewals.Wait()
+		<-stopped
 	}
 }
 
 // commit puts the claim last, so that the positions in DynamoDB's error are those of the work's writes.
 func (t *transaction) commit(ctx context.Context, result []byte, items []types.TransactWriteItem) error {
-	ctx, cancel := detach(ctx)
+	limited, cancel := detach(ctx)
 	defer cancel()
 	if t.claims() {
-		claim, err := t.store.newDoneItem(ctx, t.claim, result, t.keep)
+		claim, err := t.store.newDoneItem(limited, t.claim, result, t.keep)
 		if err != nil {
 			return err
 		}
@@ -158,16 +160,23 @@ func (t *transaction) commit(ctx context.Context, result []byte, items []types.T
 	if len(items) == 0 {
 		return nil
 	}
-	if _, err := t.store.client.TransactWriteItems(ctx, &dynamodb.TransactWriteItemsInput{TransactItems: items}); err != nil {
-		return fmt.Errorf("dynamostore: commit: %w", err)
+	for attempt := 1; ; attempt++ {
+		_, err := t.store.client.TransactWriteItems(limited, &dynamodb.TransactWriteItemsInput{TransactItems: items})
+		if err == nil {
+			t.held = false
+			return nil
+		}
+		// The SDK doesn't retry a conflict, and under Lambda each failure uses up a delivery.
+		pause := rand.N(backoff.Exponential(attempt, 20*time.Millisecond, 300*time.Millisecond))
+		if !hasReason(err, len(items), "TransactionConflict") || attempt == commitAttempts || !backoff.Sleep(ctx, pause) {
+			return fmt.Errorf("dynamostore: commit: %w", err)
+		}
 	}
-	t.held = false
-	return nil
 }
 
 // resolveFailure returns nil, nil if the commit was made after all, as before a retry of the SDK. The
 // release comes first, since after it a commit that is still on its way fails its condition.
-func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemstore.Record, error) {
+func (t *transaction) resolveFailure(ctx context.Context, cause error, writes int) (*idemstore.Record, error) {
 	rec, found, inDoubt := idemstore.Record{}, false, true
 	if t.claims() {
 		releaseErr := t.release(ctx)
@@ -182,7 +191,7 @@ func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemsto
 		return nil, nil
 	case found && !mine:
 		return rec.Answer(t.claim)
-	case t.isWorksFault(cause):
+	case isWorksFault(cause, writes):
 		return nil, cause
 	case inDoubt && !isRefusal(cause):
 		if !t.claims() {
@@ -194,18 +203,20 @@ func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemsto
 }
 
 // isWorksFault reports whether one of the work's own writes is invalid, or has failed its condition.
-func (t *transaction) isWorksFault(err error) bool {
+func isWorksFault(err error, writes int) bool {
+	return hasReason(err, writes, "ConditionalCheckFailed", "ValidationError", "ItemCollectionSizeLimitExceeded") ||
+		errorCode(err) == "ValidationException" || hasType[smithy.InvalidParamsError](err)
+}
+
+// hasReason reports whether a transaction was canceled with one of the codes for one of its first n items.
+func hasReason(err error, n int, codes ...string) bool {
 	var canceled *types.TransactionCanceledException
 	if !errors.As(err, &canceled) {
-		return errorCode(err) == "ValidationException"
+		return false
 	}
 	reasons := canceled.CancellationReasons
-	if t.claims() && len(reasons) > 0 {
-		reasons = reasons[:len(reasons)-1]
-	}
-	return slices.ContainsFunc(reasons, func(reason types.CancellationReason) bool {
-		code := aws.ToString(reason.Code)
-		return code == "ConditionalCheckFailed" || code == "ValidationError" || code == "ItemCollectionSizeLimitExceeded"
+	return slices.ContainsFunc(reasons[:min(n, len(reasons))], func(reason types.CancellationReason) bool {
+		return slices.Contains(codes, aws.ToString(reason.Code))
 	})
 }
 

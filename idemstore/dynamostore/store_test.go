@@ -2,6 +2,7 @@ package dynamostore_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -54,6 +55,8 @@ func TestOnMoto(t *testing.T) {
 		"RefusedCommits":      (*app).testRefusedCommits,
 		"LostResponses":       (*app).testLostResponses,
 		"CommitOnItsWay":      (*app).testCommitOnItsWay,
+		"UnderClaimFirst":     (*app).testUnderClaimFirst,
+		"CallerHangsUp":       (*app).testCallerHangsUp,
 		"ClockAhead":          (*app).testClockAhead,
 		"Renewal":             (*app).testRenewal,
 		"LargeResult":         (*app).testLargeResult,
@@ -209,14 +212,17 @@ func (a *app) testCheck(t *testing.T) {
 		a.refuse(action, mototest.Refusal("AccessDeniedException", ""))
 		assert.ErrorContains(t, a.Check(t.Context()), "the permission dynamodb:"+action+" is missing")
 	}
+	a.refuse("DescribeTimeToLive", mototest.Refusal("ThrottlingException", ""))
+	assert.NoError(t, a.Check(t.Context()))
 }
 
 func (a *app) testRefusedCommits(t *testing.T) {
-	canceled := func(code string) mototest.Response {
-		return mototest.Refusal("TransactionCanceledException", `, "CancellationReasons": [{"Code": "`+code+`"}, {"Code": "None"}]`)
+	canceled := func(write, claim string) mototest.Response {
+		return mototest.Refusal("TransactionCanceledException", `, "CancellationReasons": [{"Code": "`+write+`"}, {"Code": "`+claim+`"}]`)
 	}
 	for refusal, transient := range map[mototest.Response]bool{
-		canceled("TransactionConflict"): true, canceled("ThrottlingError"): true, canceled("ValidationError"): false,
+		canceled("TransactionConflict", "None"): true, canceled("ThrottlingError", "None"): true,
+		canceled("None", "ConditionalCheckFailed"): true, canceled("ValidationError", "None"): false,
 		mototest.Refusal("ProvisionedThroughputExceededException", ""): true, mototest.Refusal("AccessDeniedException", ""): true,
 		mototest.Refusal("ValidationException", ""): false,
 	} {
@@ -235,6 +241,12 @@ func (a *app) testRefusedCommits(t *testing.T) {
 	assert.Equal(t, "ConditionalCheckFailed", *cancellation.CancellationReasons[1].Code)
 	assert.False(t, idem.IsTransient(err), "a failed condition is the message's failure")
 	assert.Zero(t, a.payments())
+	_, err = a.run("k", func(ctx context.Context) ([]byte, error) {
+		return nil, dynamostore.Write(ctx, types.TransactWriteItem{Put: &types.Put{TableName: &a.ledger}})
+	})
+	require.ErrorContains(t, err, "missing required field")
+	assert.False(t, idem.IsTransient(err))
+	a.on(commit, 3, func(func() mototest.Response) mototest.Response { return canceled("TransactionConflict", "None") })
 	a.first("k")
 
 	a.refuse("PutItem", mototest.Refusal("TransactionConflictException", ""))
@@ -272,6 +284,37 @@ func (a *app) testCommitOnItsWay(t *testing.T) {
 		return a.pay(ctx)
 	})
 	require.ErrorIs(t, err, idemstore.ErrUnknown)
+}
+
+// An enclosing ClaimFirst keeps work that has failed after a commit, or after what may have been one.
+func (a *app) testUnderClaimFirst(t *testing.T) {
+	isKept := func() bool {
+		outer := &idemstore.ClaimFirst{Store: idemstore.NewMemory()}
+		_, err := outer.Run(t.Context(), claimOf("k"), time.Hour, func(ctx context.Context) ([]byte, error) {
+			_, _ = a.InTx().Run(ctx, idemstore.Claim{}, time.Hour, a.pay)
+			return nil, errors.New("a later step has failed")
+		})
+		return errors.Is(err, idemstore.ErrKept)
+	}
+	assert.True(t, isKept(), "a commit")
+	a.refuse(commit, mototest.Response{})
+	assert.True(t, isKept(), "no response")
+	a.refuse(commit, mototest.Refusal("AccessDeniedException", ""))
+	assert.False(t, isKept(), "a refusal")
+}
+
+func (a *app) testCallerHangsUp(t *testing.T) {
+	ctx, hangUp := context.WithCancel(t.Context())
+	returned := make(chan struct{})
+	a.on("PutItem", 1, func(send func() mototest.Response) mototest.Response {
+		defer func() { <-returned }()
+		defer hangUp()
+		return send()
+	})
+	_, err := a.InTx().Run(ctx, claimOf("k"), time.Hour, a.pay)
+	close(returned)
+	require.ErrorIs(t, err, context.Canceled)
+	a.first("k")
 }
 
 type ahead time.Duration
@@ -351,6 +394,9 @@ func (a *app) testWritesPastTheLimits(t *testing.T) {
 	require.ErrorContains(t, write(puts(100, 0)), "100 items; beside its claim, the limit is 99")
 	require.ErrorContains(t, write(puts(1, 400<<10)), "409619 bytes; the limit is 409600")
 	require.ErrorContains(t, write(puts(11, 390<<10)), "the limit is 3931136")
+	update := a.payment()
+	update.Update.ExpressionAttributeValues[":large"] = &types.AttributeValueMemberB{Value: make([]byte, 4<<20)}
+	require.ErrorContains(t, write([]types.TransactWriteItem{update}), "the limit is 3931136")
 	require.ErrorContains(t, write([]types.TransactWriteItem{{}}), "none of Put")
 	assert.NotContains(t, a.requests.Items(), commit)
 	require.NoError(t, write(puts(99, 0)))

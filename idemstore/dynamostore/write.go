@@ -62,7 +62,7 @@ func (w *writes) admit(write types.TransactWriteItem) error {
 	case write.Put != nil:
 		size = sizeOfMap(write.Put.Item)
 	case write.Update != nil:
-		size = sizeOfMap(write.Update.Key)
+		w.size += sizeOfMap(write.Update.ExpressionAttributeValues)
 	case write.Delete == nil && write.ConditionCheck == nil:
 		return errors.New("dynamostore: an item of Write has none of Put, Update, Delete and ConditionCheck")
 	}
