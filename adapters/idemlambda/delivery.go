@@ -3,6 +3,7 @@ package idemlambda
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"strconv"
 	"strings"
@@ -97,8 +98,14 @@ func (d *Delivery) Ack(context.Context) error { return d.settle(idem.Ack) }
 // Requeue has SQS deliver the message again after its visibility timeout.
 func (d *Delivery) Requeue(context.Context, error) error { return d.settle(idem.Requeue) }
 
-// Reject is like Requeue: the message runs again until the queue's redrive policy moves it.
-func (d *Delivery) Reject(context.Context, error) error { return d.settle(idem.Reject) }
+// Reject requeues the message, and returns an error that says so: only the queue's redrive policy can
+// make it a dead letter.
+func (d *Delivery) Reject(ctx context.Context, cause error) error {
+	if d.Settled() != idem.Unsettled {
+		return nil
+	}
+	return errors.Join(d.Requeue(ctx, cause), errors.New("idemlambda: a rejected message comes again until the queue's redrive policy moves it"))
+}
 
 func (d *Delivery) settle(o idem.Outcome) error {
 	return d.settlement.Settle(o, func() error { return nil })

@@ -67,13 +67,14 @@ func succeed(context.Context, *idemlambda.Delivery) error { return nil }
 
 func TestNoFailureIsDeleted(t *testing.T) {
 	for name, fail := range map[string]func(context.Context, *idemlambda.Delivery) error{
-		"error":     func(context.Context, *idemlambda.Delivery) error { return errDeclined },
-		"transient": func(context.Context, *idemlambda.Delivery) error { return idem.Transient(errDeclined) },
-		"reject":    func(context.Context, *idemlambda.Delivery) error { return idem.WithOutcome(nil, idem.Reject) },
-		"requeue":   func(context.Context, *idemlambda.Delivery) error { return idem.WithOutcome(nil, idem.Requeue) },
-		"by itself": func(ctx context.Context, d *idemlambda.Delivery) error { return d.Requeue(ctx, nil) },
-		"panic":     func(context.Context, *idemlambda.Delivery) error { panic("bug") },
-		"Goexit":    func(context.Context, *idemlambda.Delivery) error { runtime.Goexit(); return nil },
+		"error":             func(context.Context, *idemlambda.Delivery) error { return errDeclined },
+		"transient":         func(context.Context, *idemlambda.Delivery) error { return idem.Transient(errDeclined) },
+		"reject":            func(context.Context, *idemlambda.Delivery) error { return idem.WithOutcome(nil, idem.Reject) },
+		"requeue":           func(context.Context, *idemlambda.Delivery) error { return idem.WithOutcome(nil, idem.Requeue) },
+		"by itself":         func(ctx context.Context, d *idemlambda.Delivery) error { return d.Requeue(ctx, nil) },
+		"rejects by itself": func(ctx context.Context, d *idemlambda.Delivery) error { _ = d.Reject(ctx, nil); return nil },
+		"panic":             func(context.Context, *idemlambda.Delivery) error { panic("bug") },
+		"Goexit":            func(context.Context, *idemlambda.Delivery) error { runtime.Goexit(); return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
 			mended := false
@@ -97,6 +98,15 @@ func TestNoFailureIsDeleted(t *testing.T) {
 			assert.Equal(t, strings.Fields("a1 a2 b1 b2  a2  a2 a3  a2 a3"), f.runs.Items(), "one attempt in each invocation")
 		})
 	}
+}
+
+// Quarantine removes its marks after a Reject that succeeds, and the message would kill the process again.
+func TestRejectSaysThatTheMessageComesAgain(t *testing.T) {
+	f := newFunction(t, func(ctx context.Context, d *idemlambda.Delivery) error {
+		assert.ErrorContains(t, d.Reject(ctx, errDeclined), "redrive policy")
+		return nil
+	})
+	assert.Equal(t, "m", f.failures(t.Context(), t, 1, event("orders", "m")))
 }
 
 func TestWorkersAndGroups(t *testing.T) {

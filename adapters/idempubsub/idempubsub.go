@@ -122,6 +122,9 @@ func newSource(client *pubsub.Client, name string, r *Receiver, opts []Option) (
 			return nil, err
 		}
 	}
+	if s.deadLetters == "" && r.MaxAttempts > 0 {
+		return nil, fmt.Errorf("%w: MaxAttempts is %d, but without WithDeadLetterTopic no message can be rejected", idem.ErrInvalidReceiver, r.MaxAttempts)
+	}
 	return s, r.Validate()
 }
 

@@ -47,7 +47,7 @@ func WithOutboxID() Option {
 // idem-origin, idem-deliveries, idem-error and idem-read-id say where and why it failed. It is published
 // before the message is acked, so a crash in between can leave two.
 //
-// Without this option a message can't be rejected, and runs again.
+// Without this option Run refuses MaxAttempts, and a message that the handler rejects runs again.
 func WithDeadLetterTopic(topic string) Option {
 	return func(s *source) error {
 		if topic == "" {

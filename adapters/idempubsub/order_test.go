@@ -200,9 +200,9 @@ func TestAMessageThatIsHeldIsExtended(t *testing.T) {
 
 func TestAHandlerThatOutlastsDrainIsNacked(t *testing.T) {
 	t.Parallel()
-	e, acked := newEager(t, keyed("a1 a2")), make(chan error)
+	e, stopped, acked := newEager(t, keyed("a1 a2")), make(chan struct{}), make(chan error)
 	r := &idempubsub.Receiver{Drain: time.Millisecond, Handle: func(ctx context.Context, d *idempubsub.Delivery) error {
-		<-acked
+		<-stopped
 		acked <- d.Ack(ctx)
 		return nil
 	}}
@@ -210,7 +210,7 @@ func TestAHandlerThatOutlastsDrainIsNacked(t *testing.T) {
 	testkit.Eventually(t, "it runs", func() bool { return r.Status().Running == 1 })
 	require.NoError(t, stop())
 	assert.ElementsMatch(t, []string{"0", "1"}, e.nacks.Items())
-	acked <- nil
+	close(stopped)
 	assert.ErrorContains(t, <-acked, "was nacked")
 }
 

@@ -313,6 +313,7 @@ func TestBadArguments(t *testing.T) {
 		"0 workers":             idempubsub.Run(t.Context(), client, "billing", r, 0),
 		"WithIDFrom(nil)":       idempubsub.Run(t.Context(), client, "billing", r, 1, idempubsub.WithIDFrom(nil)),
 		"WithDeadLetterTopic":   idempubsub.Run(t.Context(), client, "billing", r, 1, idempubsub.WithDeadLetterTopic("")),
+		"MaxAttempts is 5":      idempubsub.Run(t.Context(), client, "missing", &idempubsub.Receiver{Handle: r.Handle, MaxAttempts: 5}, 1),
 		"Handle is nil":         idempubsub.Run(t.Context(), client, "billing", &idem.Receiver[*idempubsub.Delivery]{}, 1),
 	} {
 		assert.ErrorContains(t, err, want)

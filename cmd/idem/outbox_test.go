@@ -78,8 +78,8 @@ func (d *database) stick(t *testing.T, client *kgo.Client) *sqlstore.Outbox {
 	startRelay(t, outbox, idemkafka.NewPublisher(client))
 	testkit.Eventually(t, "the messages are to be stuck", func() bool {
 		stats, _ := outbox.Stats(t.Context())
-		for rec := range outbox.AllFailing(t.Context()) {
-			return rec.Attempts == 10 && stats.Parked == 1
+		for rec, err := range outbox.AllFailing(t.Context()) {
+			return err == nil && rec.Attempts == 10 && stats.Parked == 1
 		}
 		return false
 	})

@@ -114,7 +114,7 @@ func (t *transaction) runWork(ctx context.Context, work func(context.Context) ([
 		ctx = idemstore.WithID(ctx, t.claim.ID)
 		defer t.keepRenewing(ctx)()
 	}
-	w := new(writes)
+	w := &writes{claimFirst: claimFirstOf(ctx)}
 	result, err := work(context.WithValue(ctx, writesKey{}, w))
 	items, writeErr := w.end()
 	if err == nil {

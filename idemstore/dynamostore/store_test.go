@@ -301,6 +301,12 @@ func (a *app) testUnderClaimFirst(t *testing.T) {
 	assert.True(t, isKept(), "no response")
 	a.refuse(commit, mototest.Refusal("AccessDeniedException", ""))
 	assert.False(t, isKept(), "a refusal")
+
+	_, err := a.run("outer", func(ctx context.Context) ([]byte, error) {
+		_, err := (&idemstore.ClaimFirst{Store: a.Store}).Run(ctx, claimOf("inner"), time.Hour, a.pay)
+		return nil, err
+	})
+	assert.ErrorContains(t, err, "under a ClaimFirst", "a retry would skip that work, and its write")
 }
 
 func (a *app) testCallerHangsUp(t *testing.T) {

@@ -29,13 +29,24 @@ func Write(ctx context.Context, items ...types.TransactWriteItem) error {
 	if !ok {
 		return errors.New("dynamostore: Write needs the context of work that runs under Store.InTx")
 	}
+	if w.claimFirst != claimFirstOf(ctx) {
+		return errors.New("dynamostore: Write was called under a ClaimFirst, whose work a retry of the transaction skips; call it after that work")
+	}
 	return w.add(items)
 }
 
 type writesKey struct{}
 
+// claimFirstOf returns a value that differs for each run of work under a ClaimFirst.
+func claimFirstOf(ctx context.Context) any {
+	run, _ := ctxvalue.Get[any](ctx, ctxvalue.ClaimFirstKey{})
+	return run
+}
+
 // writes are those of one run of the work.
 type writes struct {
+	claimFirst any // the one around the transaction, or nil
+
 	mu    sync.Mutex
 	items []types.TransactWriteItem
 	size  int
