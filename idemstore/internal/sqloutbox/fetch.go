@@ -38,16 +38,19 @@ func (t *Table) Fetch(ctx context.Context, scan idemoutbox.Scan) (idemoutbox.Pag
 	if scan.Retries {
 		choose = t.chooseRetries
 	}
+	var gone stamps
 	for {
 		p := newPage(scan)
 		if err := choose(ctx, p); err != nil {
 			return idemoutbox.Page{}, err
 		}
 		records, err := t.load(ctx, slices.Collect(maps.Keys(p.chosen)))
-		records = slices.DeleteFunc(records, func(rec idemoutbox.Record) bool { return rec.Stamp != p.chosen[rec.Seq] })
-		if err == nil && len(records) == 0 && len(p.chosen) > 0 {
-			continue // they were deleted meanwhile, and an empty page would say that their keys have no more
+		// If all were deleted meanwhile, an empty page would say that their keys have no more.
+		if err == nil && len(records) == 0 && len(p.chosen) > 0 && !maps.Equal(p.chosen, gone) {
+			gone = p.chosen
+			continue
 		}
+		records = slices.DeleteFunc(records, func(rec idemoutbox.Record) bool { return rec.Stamp != p.chosen[rec.Seq] })
 		setPositions(records)
 		return idemoutbox.Page{Records: records, Next: p.next}, err
 	}
