@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/iotest"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -46,6 +47,7 @@ func TestBodyAfterOtherMiddleware(t *testing.T) {
 	}
 	for name, gone := range map[string][]option{
 		"decompressed and read": {zipped, named, gunzip, readAll},
+		"closed by the server":  {func(r *http.Request) { r.Body = io.NopCloser(iotest.ErrReader(http.ErrBodyReadAfterClose)) }},
 		"half a form":           {urlEncoded("a=1&b=2"), chunked, parse, replace("a=1")},
 		"read, then parsed":     {urlEncoded("a=1"), chunked, readAll, parse},
 		"chunked multipart":     {multipartOf("a=1"), chunked, parse},

@@ -4,6 +4,7 @@ package receivertest
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -48,6 +49,12 @@ func TestAutoAckLogsWhatAStopLoses(t *testing.T) {
 		require.Regexp(t, "level=ERROR.*may be lost.*id=a", b.log.String())
 		require.Regexp(t, "level=ERROR.*may be lost.*id=b", b.log.String())
 	})
+}
+
+func TestOnlyTheFirstCallSettlesAnAutoAck(t *testing.T) {
+	d := NewAutoAck("a", ID)
+	require.NoError(t, errors.Join(d.Ack(t.Context()), d.Requeue(t.Context(), nil), d.Reject(t.Context(), nil)))
+	require.Equal(t, Ack, d.Settled())
 }
 
 func TestADeliveryThatArrivesAckedIsLogged(t *testing.T) {

@@ -174,6 +174,36 @@ func TestOutboxDrainEndsWithTheLastMessage(t *testing.T) {
 	})
 }
 
+// The command's tests have each finding. This is the way from Go.
+func TestAFailingMessageIsDiagnosedAndDiscarded(t *testing.T) {
+	each(t, func(t *testing.T, d database) {
+		a := newApp(t, d)
+		outbox := migratedOutbox(t, a.db, d.dialect)
+		kinds := func() (kinds []idemstore.FindingKind) {
+			claims, err := a.Diagnose(t.Context())
+			require.NoError(t, err)
+			outboxes, err := a.DiagnoseOutboxes(t.Context())
+			require.NoError(t, err)
+			for _, finding := range append(claims, outboxes...) {
+				if finding.Kind != idemstore.FindingCopies { // those of other tests
+					kinds = append(kinds, finding.Kind)
+				}
+			}
+			return kinds
+		}
+		require.Empty(t, kinds())
+		commitMessages(t, a.db, outbox, keyed("a1")...)
+		fail(t, outbox, idemoutbox.Failure{Attempts: 10}, fetch(t, outbox, idemoutbox.Scan{Limit: 1, MaxBytes: 100}).Records...)
+		require.Equal(t, []idemstore.FindingKind{idemstore.FindingNoRelay, idemstore.FindingFailing}, kinds())
+		for rec, err := range outbox.AllFailing(t.Context()) {
+			require.NoError(t, err)
+			_, err = outbox.DiscardFailing(t.Context(), rec.Seq)
+			require.NoError(t, err)
+		}
+		require.Zero(t, a.count("idem_outbox"))
+	})
+}
+
 func TestOutboxMigrate(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, d database) {
