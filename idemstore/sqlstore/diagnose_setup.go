@@ -46,6 +46,13 @@ var setupChecks = []setupCheck{{
 	problem: "its hash partitions take only %s %% of the rows",
 	fix:     "CREATE TABLE with PARTITION OF for each missing remainder",
 }, {
+	kind:   idemstore.FindingSchema,
+	tables: []string{claimsTable.name},
+	queries: map[string]string{"PostgreSQL": `SELECT conname::text, true FROM pg_constraint JOIN pg_class c ON c.oid = conrelid
+		WHERE contype = 'p' AND condeferrable AND ` + pgIsTable},
+	problem: "the primary key %s is DEFERRABLE, so no claim can be written",
+	fix:     "drop the constraint, and add it without DEFERRABLE",
+}, {
 	kind: idemstore.FindingPermission,
 	queries: map[string]string{"PostgreSQL": `SELECT current_user::text, true FROM pg_class c WHERE ` + pgIsTable + `
 		AND row_security_active(c.oid) AND NOT EXISTS (SELECT FROM pg_policy, unnest(polroles) role

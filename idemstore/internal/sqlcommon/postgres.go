@@ -30,7 +30,7 @@ const (
 	// indexes behind a view can't be seen, and are taken for granted.
 	PostgresColumns = `SELECT attname::text, format_type(atttypid, NULL), attnotnull, atthasdef OR attidentity <> '',
 		relkind = 'v' OR EXISTS (SELECT FROM pg_index WHERE indrelid = attrelid AND indkey[0] = attnum
-			AND indisvalid AND indisunique AND indimmediate AND indnkeyatts = 1 AND indpred IS NULL),
+			AND indisvalid AND indisunique AND indnkeyatts = 1 AND indpred IS NULL),
 		relkind = 'v' OR EXISTS (SELECT FROM pg_index WHERE indrelid = attrelid AND indkey[0] = attnum AND indisvalid)
 		FROM pg_attribute JOIN pg_class ON pg_class.oid = attrelid
 		WHERE attrelid = to_regclass($1::text) AND attnum > 0 AND NOT attisdropped`
