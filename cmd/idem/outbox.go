@@ -29,7 +29,7 @@ type outboxCommand struct {
 type state struct {
 	name string
 	all  func(*sqlstore.Outbox, context.Context) iter.Seq2[idemoutbox.Record, error]
-	hint string // for someone who has found no message in this state
+	hint string // printed if no message is in this state
 }
 
 var (
