@@ -158,7 +158,7 @@ func newKafka(t *testing.T) *queues {
 }
 
 func newKafkaWithClient(t *testing.T) (*queues, *kgo.Client) {
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "orders", "orders.dead", "receipts"), kfake.AllowAutoTopicCreation())
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "orders", "orders.dead"), kfake.AllowAutoTopicCreation())
 	require.NoError(t, err)
 	t.Cleanup(cluster.Close)
 	seeds := kgo.SeedBrokers(cluster.ListenAddrs()...)

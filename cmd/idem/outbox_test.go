@@ -2,15 +2,16 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/idem-go/idem/adapters/idemkafka"
@@ -31,7 +32,7 @@ func (d *database) enqueue(t *testing.T, name string, msgs ...idemoutbox.Message
 // startRelay runs a relay whose messages wait for an hour after their tenth failure.
 func startRelay(t *testing.T, store idemoutbox.Store, publisher idemoutbox.Publisher) (stop func() error) {
 	relay := &idemoutbox.Relay{
-		Store: store, Publisher: publisher, Lease: time.Hour, PollInterval: 5 * time.Millisecond, Logger: slog.New(slog.DiscardHandler),
+		Store: store, Publisher: publisher, Lease: time.Hour, Timeout: time.Hour, PollInterval: 5 * time.Millisecond, Logger: slog.New(slog.DiscardHandler),
 		Backoff: func(attempt int) time.Duration { return time.Duration(attempt/10) * time.Hour },
 	}
 	return testkit.Start(t, relay.Run)
@@ -69,8 +70,10 @@ func park(t *testing.T, outbox *sqlstore.Outbox, cause string, seqs ...int64) {
 
 // stick has a relay on Kafka park seq 1, and fail ten times with seq 2, behind which seq 3 waits.
 func (d *database) stick(t *testing.T, client *kgo.Client) *sqlstore.Outbox {
-	large := make([]byte, 1<<20-30) // the outbox takes it, but Kafka counts its own overhead too
-	_, _ = rand.Read(large)
+	_, err := kadm.NewClient(client).CreateTopic(t.Context(), 1, 1, map[string]*string{"max.message.bytes": new("2000")}, "receipts")
+	require.NoError(t, err)
+	large := make([]byte, 4000) // the publisher tries to compress it, which for a megabyte takes seconds
+	_, _ = rand.NewChaCha8([32]byte{}).Read(large)
 	outbox := d.enqueue(t, "events",
 		idemoutbox.Message{ID: "paid-8", Topic: "receipts", Key: "order-8", Body: large},
 		idemoutbox.Message{ID: "paid-9", Topic: "reciepts", Key: "order-9"},
