@@ -12,6 +12,10 @@ import (
 // RetryStale repeats a write that a connection has refused as read-only or broken. write must
 // discard such a connection. After a failover all idle connections may be stale, so it gets a try
 // for each of them, and one for a new connection.
+//
+// A stale connection that was in use can return in time to take the last try. The caller then sees
+// an outage, and tries again later. A try for each connection in use would avoid that, but would
+// flood a server that stays read-only with new ones.
 func RetryStale(idle func() int, write func() error) error {
 	err := write()
 	if !isStale(err) {

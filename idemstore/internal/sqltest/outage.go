@@ -143,11 +143,17 @@ func (s *Subject) checkReadOnlyConnectionsAreDiscarded(t *testing.T) {
 		s.receive(id, s.pay)
 		want(t, "payments", s.Count("payments"), i+1)
 	}
-	if s.Dialect == "PostgreSQL" {
-		want(t, "a handler that makes itself read-only", s.receive("", func(ctx context.Context) error {
-			return errors.Join(s.Exec(ctx, "SET TRANSACTION READ ONLY"), s.pay(ctx))
-		}), "rejected in run 3")
+}
+
+// checkHandlerMakesItselfReadOnly needs a pool without read-only connections, each of which may
+// excuse one more run. Those of demote can stay in lib/pq's pool, since it sends BEGIN READ WRITE.
+func (s *Subject) checkHandlerMakesItselfReadOnly(t *testing.T) {
+	if s.Dialect != "PostgreSQL" {
+		t.Skip("a transaction that has begun can't become read-only")
 	}
+	want(t, "message", s.receive("", func(ctx context.Context) error {
+		return errors.Join(s.Exec(ctx, "SET TRANSACTION READ ONLY"), s.pay(ctx))
+	}), "rejected in run 3")
 }
 
 // CheckReadOnlyDatabase needs a Subject whose new connections are read-only too. A message without

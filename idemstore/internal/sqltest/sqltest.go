@@ -66,6 +66,7 @@ func Run(t *testing.T, open func(*testing.T) *Subject) {
 		"LockTimeoutsUseNoAttempt":        (*Subject).checkLockTimeoutsUseNoAttempt,
 		"MissingOutboxUsesNoAttempt":      (*Subject).checkMissingOutboxUsesNoAttempt,
 		"ReadOnlyConnectionsAreDiscarded": (*Subject).checkReadOnlyConnectionsAreDiscarded,
+		"HandlerMakesItselfReadOnly":      (*Subject).checkHandlerMakesItselfReadOnly,
 		"RollbackIsNotReported":           (*Subject).checkRollbackIsNotReported,
 		"SilentClaim":                     (*Subject).checkSilentClaim,
 	} {
