@@ -59,22 +59,16 @@ func (d *Delivery) System() string { return "aws_sqs" }
 // Header returns a message attribute of the type String. If none has exactly this name, the case of
 // the name doesn't matter.
 func (d *Delivery) Header(name string) string {
-	if _, ok := d.msg.MessageAttributes[name]; ok {
-		return d.attribute(name)
-	}
-	for other := range d.msg.MessageAttributes {
-		if strings.EqualFold(other, name) {
-			return d.attribute(other)
-		}
-	}
-	return ""
+	return text(adapter.FindHeader(d.msg.MessageAttributes, name))
 }
 
-func (d *Delivery) attribute(name string) string {
-	if value := d.msg.MessageAttributes[name].StringValue; value != nil {
-		return *value
+func (d *Delivery) attribute(name string) string { return text(d.msg.MessageAttributes[name]) }
+
+func text(attribute events.SQSMessageAttribute) string {
+	if attribute.StringValue == nil {
+		return ""
 	}
-	return ""
+	return *attribute.StringValue
 }
 
 // Group returns the MessageGroupId in a FIFO queue. In a standard queue that names a tenant, and

@@ -112,7 +112,7 @@ func TestRejectSaysThatTheMessageComesAgain(t *testing.T) {
 func TestWorkersAndGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFunction(t, func(context.Context, *idemlambda.Delivery) error {
-			time.Sleep(time.Second)
+			time.Sleep(time.Second) // the work, in simulated time
 			return nil
 		})
 		took := func(e events.SQSEvent) time.Duration {
@@ -134,7 +134,7 @@ func TestTheDeadlineIsNotReached(t *testing.T) {
 		f := newFunction(t, func(ctx context.Context, d *idemlambda.Delivery) error {
 			if d.Msg().Body == "slow" {
 				<-ctx.Done()
-				time.Sleep(100 * time.Millisecond)
+				time.Sleep(100 * time.Millisecond) // a slow clean-up, in simulated time
 			}
 			return ctx.Err()
 		})

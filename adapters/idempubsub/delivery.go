@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"strings"
 
 	"cloud.google.com/go/pubsub/v2"
 	"cloud.google.com/go/pubsub/v2/apiv1/pubsubpb"
@@ -46,17 +45,7 @@ func (d *Delivery) Identity() (idem.Identity, error) {
 func (d *Delivery) System() string { return "gcp_pubsub" }
 
 // Header returns an attribute. If none has exactly this name, the case of the name doesn't matter.
-func (d *Delivery) Header(name string) string {
-	if value, ok := d.msg.Attributes[name]; ok {
-		return value
-	}
-	for other, value := range d.msg.Attributes {
-		if strings.EqualFold(other, name) {
-			return value
-		}
-	}
-	return ""
-}
+func (d *Delivery) Header(name string) string { return adapter.FindHeader(d.msg.Attributes, name) }
 
 // Group returns the ordering key.
 func (d *Delivery) Group() string { return d.msg.OrderingKey }

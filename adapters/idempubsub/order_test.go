@@ -237,7 +237,7 @@ func BenchmarkRun(b *testing.B) {
 		var handled atomic.Int64
 		began := time.Now()
 		require.NoError(b, consume(ctx, newEager(b, msgs).client, func() {
-			time.Sleep(5 * time.Millisecond)
+			time.Sleep(5 * time.Millisecond) // the handler's work
 			if handled.Add(1) == int64(len(msgs)) {
 				took = time.Since(began)
 				stop()

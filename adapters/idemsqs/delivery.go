@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -67,15 +66,7 @@ func (d *Delivery) System() string { return "aws_sqs" }
 // Header returns a message attribute of the type String. If none has exactly this name, the
 // case of the name doesn't matter.
 func (d *Delivery) Header(name string) string {
-	if value, ok := d.msg.MessageAttributes[name]; ok {
-		return aws.ToString(value.StringValue)
-	}
-	for other, value := range d.msg.MessageAttributes {
-		if strings.EqualFold(other, name) {
-			return aws.ToString(value.StringValue)
-		}
-	}
-	return ""
+	return aws.ToString(adapter.FindHeader(d.msg.MessageAttributes, name).StringValue)
 }
 
 // Group returns the MessageGroupId in a FIFO queue. In a standard queue it returns "", since

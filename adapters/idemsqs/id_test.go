@@ -34,6 +34,17 @@ func TestAnIgnoredOutboxIDIsWarnedOfOnce(t *testing.T) {
 	}
 }
 
+func TestAnIDHeaderWithSeveralSpellingsGivesOneID(t *testing.T) {
+	d := NewDelivery("orders", types.Message{MessageAttributes: map[string]types.MessageAttributeValue{
+		"ORDER": stringAttribute("a"), "Order": stringAttribute("b"), "oRDER": stringAttribute("c"),
+	}})
+	for range 100 {
+		require.Equal(t, "a", d.Header("order"))
+	}
+	require.Equal(t, "b", d.Header("Order"))
+	require.Empty(t, d.Header("tenant"))
+}
+
 func TestWithIDFrom(t *testing.T) {
 	inBubble(t, "orders", func(t *testing.T, q *queue) {
 		s := q.source(WithIDFrom(idemid.JSON("order")))

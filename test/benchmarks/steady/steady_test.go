@@ -161,7 +161,7 @@ func (s *server) steady(write func(int), n int) cost {
 	return s.measure(n, func() {
 		began := time.Now()
 		for sent := 0; sent < n; sent += batchSize {
-			time.Sleep(time.Until(began.Add(time.Duration(sent+batchSize) * spacing)))
+			time.Sleep(time.Until(began.Add(time.Duration(sent+batchSize) * spacing))) // as fast as claims expire
 			write(batchSize)
 		}
 	})
