@@ -59,10 +59,12 @@ type direction struct {
 
 // forward delivers the data of one direction, and then its end.
 func (p *Proxy) forward(ctx context.Context, d direction, cut func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	// Only the reader gets the derived context. That ends a moment later than ctx, in which serve can
+	// close the server's side, and a silent connection must not pass that on.
+	reading, stopReading := context.WithCancel(ctx)
+	defer stopReading()
 	chunks := make(chan chunk, maxChunks)
-	p.spawn(func() { p.read(ctx, d.from, chunks) })
+	p.spawn(func() { p.read(reading, d.from, chunks) })
 	for c := range chunks {
 		if wait := time.Until(c.due); wait > 0 {
 			select {
