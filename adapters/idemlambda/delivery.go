@@ -11,6 +11,7 @@ import (
 	"github.com/aws/aws-lambda-go/events"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/internal/adapter"
 )
 
@@ -92,13 +93,13 @@ func (d *Delivery) Ack(context.Context) error { return d.settle(idem.Ack) }
 // Requeue has SQS deliver the message again after its visibility timeout.
 func (d *Delivery) Requeue(context.Context, error) error { return d.settle(idem.Requeue) }
 
-// Reject requeues the message, and returns an error that says so: only the queue's redrive policy can
-// make it a dead letter.
-func (d *Delivery) Reject(ctx context.Context, cause error) error {
-	if d.Settled() != idem.Unsettled {
-		return nil
+// Reject is like Requeue: the message runs again until the queue's redrive policy moves it. So it fails
+// for [idemstore.Quarantine], which would forget that the message kills the process.
+func (d *Delivery) Reject(_ context.Context, cause error) error {
+	if errors.Is(cause, idemstore.ErrQuarantined) {
+		return errors.New("idemlambda: a rejected message comes again until the queue's redrive policy moves it")
 	}
-	return errors.Join(d.Requeue(ctx, cause), errors.New("idemlambda: a rejected message comes again until the queue's redrive policy moves it"))
+	return d.settle(idem.Reject)
 }
 
 func (d *Delivery) settle(o idem.Outcome) error {

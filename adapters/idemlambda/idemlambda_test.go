@@ -16,6 +16,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemlambda"
 	"github.com/idem-go/idem/idemid"
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/internal/adapter"
 	"github.com/idem-go/idem/internal/testkit"
 )
@@ -100,11 +101,21 @@ func TestNoFailureIsDeleted(t *testing.T) {
 	}
 }
 
+func TestARejectionIsReportedAsOne(t *testing.T) {
+	f := newFunction(t, func(context.Context, *idemlambda.Delivery) error { return idem.WithOutcome(errDeclined, idem.Reject) })
+	var results []idem.Result
+	f.Observe = func(_ context.Context, e idem.Event) { results = append(results, e.Result) }
+	assert.Equal(t, "m", f.failures(t.Context(), t, 1, event("orders", "m")))
+	assert.Equal(t, []idem.Result{idem.Rejected}, results)
+	assert.Len(t, f.log.Lines("message rejected"), 1)
+}
+
 // Quarantine removes its marks after a Reject that succeeds, and the message would kill the process again.
-func TestRejectSaysThatTheMessageComesAgain(t *testing.T) {
+func TestRejectTellsQuarantineThatTheMessageComesAgain(t *testing.T) {
 	f := newFunction(t, func(ctx context.Context, d *idemlambda.Delivery) error {
-		assert.ErrorContains(t, d.Reject(ctx, errDeclined), "redrive policy")
-		return nil
+		err := d.Reject(ctx, idemstore.ErrQuarantined)
+		assert.ErrorContains(t, err, "redrive policy")
+		return idem.Transient(err)
 	})
 	assert.Equal(t, "m", f.failures(t.Context(), t, 1, event("orders", "m")))
 }
