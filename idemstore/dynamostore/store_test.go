@@ -303,8 +303,8 @@ func (a *app) testUnderClaimFirst(t *testing.T) {
 	assert.False(t, isKept(), "a refusal")
 
 	_, err := a.run("outer", func(ctx context.Context) ([]byte, error) {
-		_, err := (&idemstore.ClaimFirst{Store: a.Store}).Run(ctx, claimOf("inner"), time.Hour, a.pay)
-		return nil, err
+		_, _ = (&idemstore.ClaimFirst{Store: a.Store}).Run(ctx, claimOf("inner"), time.Hour, a.pay)
+		return nil, nil // the transaction fails even so
 	})
 	assert.ErrorContains(t, err, "under a ClaimFirst", "a retry would skip that work, and its write")
 }

@@ -29,11 +29,10 @@ func Write(ctx context.Context, items ...types.TransactWriteItem) error {
 	if !ok {
 		return errors.New("dynamostore: Write needs the context of work that runs under Store.InTx")
 	}
-	if w.claimFirst != claimFirstOf(ctx) {
-		return errors.New("dynamostore: Write was called under a ClaimFirst, whose work a retry of the transaction skips; call it after that work")
-	}
-	return w.add(items)
+	return w.add(ctx, items)
 }
+
+var errUnderClaimFirst = errors.New("dynamostore: Write was called under a ClaimFirst, whose work a retry of the transaction skips; call it after that work")
 
 type writesKey struct{}
 
@@ -54,11 +53,15 @@ type writes struct {
 	ended bool
 }
 
-func (w *writes) add(items []types.TransactWriteItem) error {
+func (w *writes) add(ctx context.Context, items []types.TransactWriteItem) error {
+	underClaimFirst := claimFirstOf(ctx) != w.claimFirst
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.ended {
 		return errors.New("dynamostore: Write was called after the work had returned, so nothing is written")
+	}
+	if underClaimFirst {
+		w.err = cmp.Or(w.err, errUnderClaimFirst)
 	}
 	for _, write := range items {
 		w.err = cmp.Or(w.err, w.admit(write))
