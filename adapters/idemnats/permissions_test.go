@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"log"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -104,8 +105,11 @@ func TestPermissions(t *testing.T) {
 	})
 }
 
+// It isn't parallel, since a redrive warns on the default logger.
 func TestOnlyTheFunctionRedrivesToAStreamThatItCannotRead(t *testing.T) {
-	t.Parallel()
+	var logs testkit.Log
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&logs)
 	login := startServer(t, map[string][]string{
 		"admin":    {">"},
 		"operator": slices.Concat(toFind, toRedrive, toVerify),
@@ -133,6 +137,8 @@ func TestOnlyTheFunctionRedrivesToAStreamThatItCannotRead(t *testing.T) {
 	moved, err := NewDeadLetters(login("operator"), q.deadPrefix()).Redrive(ctx, idemdlq.Filter{}, nil)
 	require.NoError(t, err)
 	require.Equal(t, 1, moved)
+	require.Len(t, logs.Lines("keep their subjects"), 3)
+	require.Len(t, logs.Lines("$JS.API.CONSUMER.INFO"), 1, "the operator can't see the consumer's filter")
 }
 
 // notImported is the client of an account that imports only the API of the dead-letter stream.

@@ -77,7 +77,10 @@ func (r *router) consumer(ctx context.Context, view streamView, from origin) (je
 	case err == nil:
 		config = consumer.CachedInfo().Config
 	case errors.Is(err, jetstream.ErrConsumerNotFound), errors.Is(err, jetstream.ErrNotPullConsumer),
-		errors.Is(err, jetstream.ErrInvalidConsumerName), isDenied(cmp.Or(context.Cause(ctx), err)):
+		errors.Is(err, jetstream.ErrInvalidConsumerName):
+	case isDenied(cmp.Or(context.Cause(ctx), err)):
+		logging.Log(ctx, nil, slog.LevelWarn, "idemnats: a redrive can't check that its messages pass their consumer's filter",
+			"stream", from.stream, "consumer", from.consumer, "hint", "allow $JS.API.CONSUMER.INFO for this consumer")
 	default:
 		return config, fmt.Errorf("reading consumer %q: %w", from.consumer, err)
 	}
