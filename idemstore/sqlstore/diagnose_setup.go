@@ -47,10 +47,12 @@ var setupChecks = []setupCheck{{
 	fix:     "CREATE TABLE with PARTITION OF for each missing remainder",
 }, {
 	kind:   idemstore.FindingSchema,
-	tables: []string{claimsTable.name},
-	queries: map[string]string{"PostgreSQL": `SELECT conname::text, true FROM pg_constraint JOIN pg_class c ON c.oid = conrelid
-		WHERE contype = 'p' AND condeferrable AND ` + pgIsTable},
-	problem: "the primary key %s is DEFERRABLE, so no claim can be written",
+	tables: []string{claimsTable.name, leasesTable.name},
+	// A relay whose lease has a row already inserts none.
+	queries: map[string]string{"PostgreSQL": `SELECT conname::text, attname = 'id' FROM pg_constraint JOIN pg_class c ON c.oid = conrelid
+		JOIN pg_attribute ON attrelid = c.oid AND conkey = ARRAY[attnum]
+		WHERE contype IN ('p', 'u') AND condeferrable AND attname IN ('id', 'outbox') AND ` + pgIsTable},
+	problem: "the key %s is DEFERRABLE, so idem can't insert a row",
 	fix:     "drop the constraint, and add it without DEFERRABLE",
 }, {
 	kind: idemstore.FindingPermission,
