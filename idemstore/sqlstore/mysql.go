@@ -64,7 +64,7 @@ CREATE TABLE IF NOT EXISTS idem_claims (
 		sweepView:     strings.Replace(mysqlSweep, mysqlIndexHint, "", 1),
 		currentSchema: `SELECT COALESCE(DATABASE(), '')`,
 		// With INTO, the row counts as affected.
-		inOtherSchema: `SELECT 1 FROM DUAL WHERE CAST(DATABASE() AS BINARY) <> CAST(? AS BINARY) INTO @idem_switched`,
+		inOtherSchema: `SELECT 1 INTO @idem_switched FROM DUAL WHERE CAST(DATABASE() AS BINARY) <> CAST(? AS BINARY)`,
 
 		// It locks for the reasons that recordBatchOnMySQL gives.
 		countUnfinished: `SELECT COUNT((SELECT 1 FROM CLAIMS WHERE id = UNHEX(id_hex) AND NOT done FOR UPDATE)) FROM ` + mysqlBatch,
