@@ -79,7 +79,7 @@ func New(pool *pgxpool.Pool, opts ...Option) *Store {
 	s.table = sqlcommon.PostgresTable(s.schema)
 	s.locks = sqlcommon.NewLockSpace(s.schema)
 	s.sql = statementsFor(s.table)
-	s.sweeper = &sqlcommon.Sweeper{Delete: s.sweep, Warn: s.warnSweep}
+	s.sweeper = &sqlcommon.Sweeper{Delete: s.sweep, Warn: s.warnSweep, PoolSize: func() int { return int(s.conns) }}
 	s.swept = new(sweepState)
 	s.warnedSites = new(sync.Map)
 	s.acquired = new(atomic.Uint64)

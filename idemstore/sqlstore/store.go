@@ -74,7 +74,7 @@ func New(db *sql.DB, dialect Dialect, opts ...Option) *Store {
 	}
 	s.table = s.qualify(sqlcommon.Table)
 	s.sql = s.compileAll()
-	s.sweeper = sqlcommon.Sweeper{Delete: s.sweep, Warn: s.warnSweep, Limit: s.sweepLimit}
+	s.sweeper = sqlcommon.Sweeper{Delete: s.sweep, Warn: s.warnSweep, PoolSize: s.writers}
 	return s
 }
 

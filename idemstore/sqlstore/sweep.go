@@ -33,17 +33,12 @@ func (s *Store) oldestExpired(ctx context.Context, tx Tx) (oldest int64, found b
 	})
 }
 
-// sweepLimit lets MySQL delete on up to a quarter of the pool. Each row may cost a read from disk there,
-// as its insert did, so one deletion can't keep up with several writers.
-func (s *Store) sweepLimit() int {
-	const most = 4
-	if s.dialect.name != MySQL.name {
+// writers returns how many connections can write at once, or 0 for any number.
+func (s *Store) writers() int {
+	if s.dialect.name == SQLite.name {
 		return 1
 	}
-	if size := s.db.Stats().MaxOpenConnections; size > 0 {
-		return min(max(size/4, 1), most)
-	}
-	return most
+	return s.db.Stats().MaxOpenConnections
 }
 
 func (s *Store) warnSweep(ctx context.Context, err error) {

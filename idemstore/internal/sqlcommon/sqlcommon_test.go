@@ -57,12 +57,11 @@ func TestSweeperWarnsOnceAndNotAtShutdown(t *testing.T) {
 }
 
 func TestSweeperThatFallsBehindGetsHelpAndWarns(t *testing.T) {
-	const maxSweeps = 3
 	results, warnings := make(chan int64), make(chan error, 1)
 	s := Sweeper{
-		Delete: func(context.Context) (int64, error) { return <-results, nil },
-		Warn:   func(_ context.Context, err error) { warnings <- err },
-		Limit:  func() int { return maxSweeps },
+		Delete:   func(context.Context) (int64, error) { return <-results, nil },
+		Warn:     func(_ context.Context, err error) { warnings <- err },
+		PoolSize: func() int { return 0 },
 	}
 	write := func(n int) (running int) {
 		for range n / claimsPerSweep {
@@ -81,6 +80,14 @@ func TestSweeperThatFallsBehindGetsHelpAndWarns(t *testing.T) {
 	testkit.Eventually(t, "the deletions end", func() bool { return s.running.Load() == 0 })
 	assert.Equal(t, 1, write(lagPerSweep/2), "after it has caught up")
 	close(results)
+}
+
+func TestSweeperTakesAQuarterOfThePool(t *testing.T) {
+	for size, want := range map[int]int64{1: 1, 4: 1, 7: 1, 8: 2, 100: maxSweeps} {
+		s := Sweeper{PoolSize: func() int { return size }}
+		assert.Equal(t, want, s.allowed(100*lagPerSweep), "of %d connections", size)
+	}
+	assert.EqualValues(t, 1, new(Sweeper).allowed(100*lagPerSweep), "of a released store")
 }
 
 func TestSweepCursorGoesOnAndStartsOver(t *testing.T) {

@@ -16,8 +16,9 @@ const (
 	SweepSize = 1000
 	// claimsPerSweep lets deletion be ten times as fast as writing, so that it catches up.
 	claimsPerSweep = 100
-	// Each lagPerSweep claims by which deletion is behind let one more run at once, up to the Limit.
+	// Each lagPerSweep claims by which deletion is behind let one more run at once, up to maxSweeps.
 	lagPerSweep = 10 * SweepSize
+	maxSweeps   = 4
 	warnLag     = 5 * lagPerSweep
 
 	warnInterval   = time.Minute
@@ -30,8 +31,10 @@ type Sweeper struct {
 	Delete func(context.Context) (deleted int64, err error)
 	// Warn reports a failure of Delete, or that it falls behind, at most once a minute.
 	Warn func(context.Context, error)
-	// Limit returns how many calls of Delete may run at once. nil is 1.
-	Limit func() int
+	// PoolSize returns how many connections can write at once, or 0 for any number. One deletion can't
+	// keep up with many writers, so several may run, on up to a quarter of them. It is nil in
+	// released stores, which run one.
+	PoolSize func() int
 
 	running  atomic.Int64
 	lag      atomic.Int64 // claims written less those deleted, since no expired one was left
@@ -42,16 +45,25 @@ type Sweeper struct {
 // processes do their share.
 func (s *Sweeper) Wrote(n int) {
 	rounds := (n + rand.N(claimsPerSweep)) / claimsPerSweep
-	allowed := int64(1)
-	if lag := s.lag.Add(int64(n)); lag >= lagPerSweep && s.Limit != nil {
-		allowed = min(1+lag/lagPerSweep, int64(s.Limit()))
-	}
+	allowed := s.allowed(s.lag.Add(int64(n)))
 	if running := s.running.Load(); rounds > 0 && running < allowed && s.running.CompareAndSwap(running, running+1) {
 		go func() {
 			defer s.running.Add(-1)
 			s.sweep(rounds)
 		}()
 	}
+}
+
+// allowed returns how many deletions may run at once.
+func (s *Sweeper) allowed(lag int64) int64 {
+	if lag < lagPerSweep || s.PoolSize == nil {
+		return 1
+	}
+	wanted := min(1+lag/lagPerSweep, maxSweeps)
+	if size := int64(s.PoolSize()); size > 0 {
+		return min(wanted, max(size/4, 1))
+	}
+	return wanted
 }
 
 func (s *Sweeper) sweep(rounds int) {
