@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -59,12 +61,50 @@ type server struct {
 	client *pubsub.Client // through the proxy
 	dead   []*pb.PubsubMessage
 	ahead  time.Duration // of its clock
+
+	streams atomic.Int64 // that are open
+}
+
+// closingStream sends nothing after its end. pstest would, without its lock, while it changes the same
+// message for the next stream.
+type closingStream struct {
+	grpc.ServerStream
+	mu    sync.Mutex
+	ended bool
+}
+
+func (c *closingStream) SendMsg(m any) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ended {
+		return net.ErrClosed
+	}
+	return c.ServerStream.SendMsg(m)
+}
+
+// countStream is an interceptor. pstest takes none, so a second gRPC server offers its services.
+func (s *server) countStream(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	s.streams.Add(1)
+	defer s.streams.Add(-1)
+	c := &closingStream{ServerStream: stream}
+	err := handle(srv, c)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.ended = true
+	return err
 }
 
 func newServer(t testing.TB, opts ...pstest.ServerReactorOption) *server {
 	s := &server{Server: pstest.NewServerWithAddress("127.0.0.1:0", opts...), t: t}
 	t.Cleanup(func() { _ = s.Close() })
-	s.proxy = testproxy.New(t, s.Addr)
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	front := grpc.NewServer(grpc.StreamInterceptor(s.countStream))
+	pb.RegisterPublisherServer(front, &s.GServer)
+	pb.RegisterSubscriberServer(front, &s.GServer)
+	go func() { _ = front.Serve(listener) }()
+	t.Cleanup(front.Stop)
+	s.proxy = testproxy.New(t, listener.Addr().String())
 	s.client = connect(t, s.proxy.Addr())
 	for _, topic := range []string{"orders", "billing-dead"} {
 		_, err := s.GServer.CreateTopic(t.Context(), &pb.Topic{Name: topics + topic})
@@ -112,6 +152,7 @@ func (s *server) deadLetters() []*pb.PubsubMessage {
 
 // expireLeases moves the server's clock past the ack deadline of a message that has reached a closing stream.
 func (s *server) expireLeases() {
+	testkit.Eventually(s.t, "the earlier streams end", func() bool { return s.streams.Load() == 0 })
 	s.ahead += 20 * time.Second
 	ahead := s.ahead
 	s.SetTimeNowFunc(func() time.Time { return time.Now().Add(ahead) })
