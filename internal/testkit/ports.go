@@ -5,7 +5,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"strconv"
-	"sync"
 	"testing"
 )
 
@@ -17,18 +16,19 @@ const (
 	busOffset = 10_000
 )
 
-// returned has the ports that FreePort has returned. Their servers may not be listening yet.
-var returned sync.Map
-
-// FreePort returns a port of the loopback interface for a server that a test starts.
+// FreePort returns a TCP port of the loopback interface for a server that a test starts. Until the
+// test ends it holds the UDP port of that number, so that no other test, in any process, gets the
+// port while the server isn't listening.
 func FreePort(t testing.TB) string {
 	t.Helper()
 	var err error
 	for range 100 {
 		port := firstPort + rand.IntN(lastPort-firstPort+1)
-		if _, taken := returned.LoadOrStore(port, nil); taken {
+		var reservation net.PacketConn
+		if reservation, err = net.ListenPacket("udp", "127.0.0.1:"+strconv.Itoa(port)); err != nil {
 			continue
 		}
+		t.Cleanup(func() { _ = reservation.Close() })
 		if err = errors.Join(tryPort(port), tryPort(port+busOffset)); err == nil {
 			return strconv.Itoa(port)
 		}
