@@ -1,6 +1,8 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"strings"
@@ -131,6 +133,33 @@ func TestDoctorFindsCopiesOfTheOutboxUnlessTheSchemaIsNamed(t *testing.T) {
 		require.Equal(t, []string{"copies"}, field(unnamed.json(t, 0, "doctor", "outbox"), "kind"))
 		require.Equal(t, "outbox: ok\n", unnamed.run(t, 0, "doctor", "outbox", "--schema", d.schema).stdout)
 	}
+}
+
+func TestDoctorDoesNotWaitForAnotherDatabase(t *testing.T) {
+	t.Parallel()
+	d, other := newMySQL(t).migrated(t), newMySQL(t)
+	for _, table := range []string{"accounts", "orders"} { // the DROP locks the first, and waits for the second
+		other.exec(t, "CREATE TABLE "+other.table(table)+" (id int)")
+	}
+	tx, err := other.db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	_, err = tx.ExecContext(t.Context(), "DELETE FROM "+other.table("orders"))
+	require.NoError(t, err)
+	drop, dropped := "DROP DATABASE "+other.schema, make(chan error, 1)
+	go func() {
+		_, err := other.db.ExecContext(context.Background(), drop)
+		dropped <- err
+	}()
+	defer func() {
+		require.NoError(t, errors.Join(tx.Rollback(), <-dropped))
+		other.exec(t, "CREATE DATABASE "+other.schema) // for the clean-up
+	}()
+	testkit.Eventually(t, "the DROP waits", func() (waits bool) {
+		require.NoError(t, d.db.QueryRowContext(t.Context(),
+			"SELECT COUNT(*) > 0 FROM information_schema.processlist WHERE info = ? AND state LIKE '%table metadata lock'", drop).Scan(&waits))
+		return waits
+	})
+	requireFindings(t, d.shell)
 }
 
 func (d *database) withURL(t *testing.T, change func(*url.URL)) shell {

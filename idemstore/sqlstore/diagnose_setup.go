@@ -65,13 +65,14 @@ var setupChecks = []setupCheck{{
 	kind:   idemstore.FindingSchema,
 	tables: []string{messagesTable.name, leasesTable.name},
 	// A trigger may fill the column. MySQL may hide its triggers, but MariaDB refuses the probe too.
+	// For a join with the tables, MariaDB would open those of all databases.
 	queries: map[string]string{
 		"PostgreSQL": `SELECT attname::text, NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal)
 			FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_type t ON t.oid = atttypid
 			WHERE ` + pgIsTable + ` AND relkind IN ('r', 'p') AND attnum > 0 AND NOT attisdropped AND attname ` + leftOut + `
 			AND (attnotnull OR attname = 'seq') AND NOT atthasdef AND attidentity = '' AND typdefault IS NULL`,
-		"MySQL": `SELECT column_name, false FROM information_schema.columns JOIN information_schema.tables USING (table_schema, table_name)
-			WHERE ` + mysqlIsTable + ` AND table_type = 'BASE TABLE' AND column_name ` + leftOut + `
+		"MySQL": `SELECT column_name, false FROM information_schema.columns WHERE ` + mysqlIsTable + ` AND column_name ` + leftOut + `
+			AND (SELECT table_type FROM information_schema.tables WHERE ` + mysqlIsTable + `) = 'BASE TABLE'
 			AND is_nullable = 'NO' AND column_default IS NULL AND extra = '' AND data_type <> 'enum'`,
 		"SQLite": `SELECT name, "notnull" FROM pragma_table_info(@table, NULLIF(@schema, '')) WHERE name ` + leftOut + `
 			AND ("notnull" OR name = 'seq') AND dflt_value IS NULL AND NOT (pk = 1 AND upper(type) = 'INTEGER')`,
