@@ -82,7 +82,7 @@ func TestDoctorChecksTheSetup(t *testing.T) {
 			CREATE TRIGGER fill BEFORE INSERT ON $outbox FOR EACH ROW EXECUTE FUNCTION $outbox()`, "outbox warning schema", "column tenant"},
 		{"postgres", "ALTER TABLE $claims DROP CONSTRAINT idem_claims_pkey, ADD PRIMARY KEY (id) DEFERRABLE", "claims error schema", "idem_claims_pkey"},
 		{"postgres", "ALTER TABLE $claims ADD CONSTRAINT second UNIQUE (id) DEFERRABLE, ADD UNIQUE (id, token) DEFERRABLE", "claims error schema", "key second"},
-		{"postgres", "ALTER TABLE $outbox_leases DROP CONSTRAINT idem_outbox_leases_pkey, ADD PRIMARY KEY (outbox) DEFERRABLE", "outbox warning schema", "DEFERRABLE"},
+		{"postgres", "ALTER TABLE $outbox_leases ADD UNIQUE (outbox, token) DEFERRABLE", "outbox warning schema", "DEFERRABLE"},
 		{"postgres", `ALTER TABLE $claims RENAME TO plain; CREATE TABLE $claims (LIKE $schema.plain INCLUDING ALL) PARTITION BY HASH (id);
 			CREATE TABLE $schema.half PARTITION OF $claims FOR VALUES WITH (MODULUS 2, REMAINDER 0)`, "claims error schema", "only 50 %"},
 		{"postgres", `INSERT INTO $outbox_leases VALUES ('events', 'hung', now() + interval '1 year');

@@ -48,10 +48,10 @@ var setupChecks = []setupCheck{{
 }, {
 	kind:   idemstore.FindingSchema,
 	tables: []string{claimsTable.name, leasesTable.name},
-	// A relay whose lease has a row already inserts none.
-	queries: map[string]string{"PostgreSQL": `SELECT conname::text, attname = 'id' FROM pg_constraint JOIN pg_class c ON c.oid = conrelid
-		JOIN pg_attribute ON attrelid = c.oid AND conkey = ARRAY[attnum]
-		WHERE contype IN ('p', 'u') AND condeferrable AND attname IN ('id', 'outbox') AND ` + pgIsTable},
+	// ON CONFLICT names the id of a claim, and no key of a lease. A relay whose lease has a row inserts none.
+	queries: map[string]string{"PostgreSQL": `SELECT conname::text, relname = 'idem_claims' FROM pg_constraint JOIN pg_class c ON c.oid = conrelid
+		WHERE contype IN ('p', 'u') AND condeferrable AND ` + pgIsTable + `
+		AND (relname <> 'idem_claims' OR conkey = ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = c.oid AND attname = 'id'))`},
 	problem: "the key %s is DEFERRABLE, so idem can't insert a row",
 	fix:     "drop the constraint, and add it without DEFERRABLE",
 }, {
