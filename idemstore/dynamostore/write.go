@@ -24,6 +24,9 @@ const (
 //
 // A transaction takes 99 items of up to 400 KB each, and about 3.7 MB in all. It must not name an item
 // twice. If Write returns an error, the transaction fails.
+//
+// Write is refused in the work of an idemstore.ClaimFirst inside the transaction. That work must
+// return the error: once it has succeeded, a retry skips it and commits without the items.
 func Write(ctx context.Context, items ...types.TransactWriteItem) error {
 	w, ok := ctxvalue.Get[*writes](ctx, writesKey{})
 	if !ok {
