@@ -138,6 +138,9 @@ func TestDoctorFindsCopiesOfTheOutboxUnlessTheSchemaIsNamed(t *testing.T) {
 func TestDoctorDoesNotWaitForAnotherDatabase(t *testing.T) {
 	t.Parallel()
 	d, other := newMySQL(t).migrated(t), newMySQL(t)
+	if !strings.Contains(d.variable(t, "version"), "MariaDB") {
+		t.Skip("only MariaDB opens tables to list them")
+	}
 	for _, table := range []string{"accounts", "orders"} { // the DROP locks the first, and waits for the second
 		other.exec(t, "CREATE TABLE "+other.table(table)+" (id int)")
 	}
