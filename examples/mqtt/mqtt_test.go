@@ -132,6 +132,7 @@ func TestADeadLetterWaitsForASubscriber(t *testing.T) {
 		runs.Add(1)
 		return errors.New("two\nlines\x00\xff" + strings.Repeat("!", 1<<16))
 	}}
+	receiver.Logger = slog.New(slog.DiscardHandler) // a line longer than the pipe can swallow another test's result
 	b.publish(t, "a")
 	start(t, func(ctx context.Context) error { return Run(ctx, receiver, 1, b.subscription) })
 	testkit.Eventually(t, "the reject has failed", func() bool {
