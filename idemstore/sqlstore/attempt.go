@@ -9,6 +9,7 @@ import (
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	"github.com/idem-go/idem/idemstore/internal/sqlerr"
 	"github.com/idem-go/idem/internal/ctxvalue"
 )
 
@@ -21,6 +22,7 @@ type attempt struct {
 	work   func(context.Context) ([]byte, error)
 
 	claimBatch func(context.Context, *transaction) error // nil, or writes more claims
+	batchIDs   func() map[idemstore.ID]bool              // nil, or returns those claims
 
 	scope         *txScope      // of the work's latest run; nil before the first
 	claimedAt     time.Time     // by that run
@@ -78,8 +80,12 @@ func (a *attempt) runInTx(ctx context.Context, t *transaction) error {
 	if err == nil {
 		err = a.writeResult(detached, t, result)
 	}
+	if sqlerr.IsAborted(err) {
+		err = fmt.Errorf("%w; PostgreSQL refuses the rest of a transaction after a statement has failed: "+
+			"return that statement's error, or send it in a savepoint (with GORM, in Transaction)", err)
+	}
 	a.readyToCommit = err == nil
-	a.disconnected = err != nil && t.isLost(detached)
+	a.disconnected = err != nil && !isRefusal(err) && t.isLost(detached)
 	return err
 }
 
@@ -122,10 +128,11 @@ func (a *attempt) writeClaim(ctx context.Context, t *transaction) error {
 // callWork gives the work a context with the values of the transaction's. It doesn't end with the
 // caller's: a statement that is never sent, and whose error the work ignores, would be missing
 // from what is committed.
-func (a *attempt) callWork(ctx context.Context, tx Tx) ([]byte, error) {
+func (a *attempt) callWork(ctx context.Context, tx Tx) (result []byte, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	a.scope = &txScope{store: a.store, tx: tx, outer: innermost(ctx), workCtx: ctx}
+	a.scope = &txScope{store: a.store, runner: a.runner, tx: tx, claim: a.claim, batchIDs: a.batchIDs, outer: innermost(ctx), workCtx: ctx}
+	defer func() { err = a.scope.end(err) }()
 	if a.claims() {
 		ctx = idemstore.WithID(ctx, a.claim.ID)
 	}

@@ -4,12 +4,15 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"reflect"
 	"runtime"
 	"sync"
 	"sync/atomic"
 
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 	"github.com/idem-go/idem/internal/ctxvalue"
+	"github.com/idem-go/idem/internal/sqlrun"
 )
 
 // DBTX is what pools and transactions have in common. It has all that sqlc's generated code asks
@@ -70,15 +73,20 @@ type scopeKey struct{}
 
 // txScope is what the context of one run of the work knows of its transaction.
 type txScope struct {
-	store   *Store
-	tx      Tx
-	outer   *txScope        // what the context of Run belonged to
-	workCtx context.Context // ends when the work returns
-	used    atomic.Bool     // the work has asked for tx
-	setup   sqlcommon.SetupFault
+	store    *Store
+	runner   *inTx
+	tx       Tx
+	claim    idemstore.Claim
+	batchIDs func() map[idemstore.ID]bool // nil, or returns the claims of a batch's messages
+	outer    *txScope                     // what the context of Run belonged to
+	workCtx  context.Context              // ends when the work returns
+	used     atomic.Bool                  // the work has asked for tx
+	setup    sqlcommon.SetupFault
 
 	mu        sync.Mutex // protects what follows
+	returned  bool       // the work has returned
 	committed bool
+	checker   sqlrun.Checker // nil unless the work has used idemgorm
 	hooks     []func(context.Context)
 }
 
@@ -93,6 +101,19 @@ func innermost(ctx context.Context) *txScope {
 func openScope(ctx context.Context, db *sql.DB) *txScope {
 	for scope := innermost(ctx); scope != nil; scope = scope.outer {
 		if (db == nil || scope.store.db == db) && !scope.isCommitted() {
+			return scope
+		}
+	}
+	return nil
+}
+
+// scopeOf returns the scope around ctx whose transaction is tx, or nil.
+func scopeOf(ctx context.Context, tx Tx) *txScope {
+	if guarded, ok := tx.(guardedTx); ok {
+		tx = guarded.Tx
+	}
+	for scope := innermost(ctx); scope != nil; scope = scope.outer {
+		if reflect.ValueOf(tx).Comparable() && scope.tx == tx {
 			return scope
 		}
 	}
@@ -144,7 +165,7 @@ func (s *txScope) markCommitted() []func(context.Context) {
 
 // warnOnce logs a warning once for each call site.
 func (s *Store) warnOnce(ctx context.Context, site, msg string) {
-	if _, known := s.warnedSites.LoadOrStore(site, nil); !known {
+	if _, known := s.warnedSites.LoadOrStore([2]string{site, msg}, nil); !known {
 		sqlcommon.Warn(ctx, s.logger, msg, "caller", site)
 	}
 }

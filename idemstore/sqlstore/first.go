@@ -28,7 +28,8 @@ import (
 // doesn't know of tx, so [DB] and [AfterCommit] are outside of it: DB returns the pool, whose writes
 // commit alone, and AfterCommit calls its function at once. For code that uses them, take
 // [idemstore.Inbox] with [Store.InSQLTx] or [Store.InTx]. It has the same IDs and window, so a
-// service can switch.
+// service can switch. Remove First when you do: it fails for a message that the inbox around ctx has
+// claimed in the same table.
 func (s *Store) First(ctx context.Context, tx Tx, consumer string, id idem.Identity) (bool, error) {
 	if err := s.checkFirst(ctx, tx); err != nil {
 		return false, err
@@ -36,6 +37,14 @@ func (s *Store) First(ctx context.Context, tx Tx, consumer string, id idem.Ident
 	if id.ID == "" {
 		return true, nil
 	}
+	first, err := s.recordUnlessOwn(ctx, tx, consumer, []idem.Identity{id}, func(ctx context.Context) ([]bool, error) {
+		first, err := s.first(ctx, tx, consumer, id)
+		return []bool{first}, err
+	})
+	return err == nil && first[0], err
+}
+
+func (s *Store) first(ctx context.Context, tx Tx, consumer string, id idem.Identity) (bool, error) {
 	v := valuesOf(idemstore.Claim{ID: idemstore.MessageID(consumer, id)}, true, nil, s.window)
 	v["token"], v["fingerprint"] = []byte{}, []byte{}
 	first, err := s.exec(ctx, tx, s.sql.first, v)
@@ -56,7 +65,9 @@ func (s *Store) FirstBatch(ctx context.Context, tx Tx, consumer string, ids []id
 	if err := s.checkFirst(ctx, tx); err != nil {
 		return nil, err
 	}
-	return s.firstBatch(ctx, tx, consumer, ids, s.window)
+	return s.recordUnlessOwn(ctx, tx, consumer, ids, func(ctx context.Context) ([]bool, error) {
+		return s.firstBatch(ctx, tx, consumer, ids, s.window)
+	})
 }
 
 func (s *Store) firstBatch(ctx context.Context, tx Tx, consumer string, ids []idem.Identity, keep time.Duration) ([]bool, error) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/idem-go/idem"
@@ -61,7 +62,7 @@ func (s *Store) InTx(begin Begin) idemstore.Runner {
 }
 
 // InSQLTx is [Store.InTx] with transactions that it begins on the store's pool. opts may be nil.
-// The work finds its transaction with [DB] or [TxFrom].
+// The work finds its transaction with [DB] or [TxFrom], and GORM finds it with adapters/idemgorm.
 //
 // If the database rolls the transaction back and the work ignores the error, nothing of it is
 // committed. On SQLite that holds only for statements sent through DB itself, and not for
@@ -70,6 +71,7 @@ func (s *Store) InSQLTx(opts *sql.TxOptions) idemstore.Runner {
 	return &inTx{
 		Store:         s,
 		callSite:      callSite(),
+		opts:          opts,
 		usesSavepoint: s.dialect.name != PostgreSQL.name, // which refuses the commit by itself
 		begin: func(ctx context.Context, work func(context.Context, Tx) error) error {
 			run := func(tx Tx) error { return work(ctx, tx) }
@@ -86,8 +88,9 @@ type inTx struct {
 	*Store // embedded, since programs may use the Runner as an idemstore.Store
 
 	begin    Begin
-	aside    Begin  // runs the store's own statements in the database of begin, after a failure
-	callSite string // of InSQLTx; empty under InTx, whose work has other ways to its transaction
+	aside    Begin          // runs the store's own statements in the database of begin, after a failure
+	callSite string         // of InSQLTx; empty under InTx, whose work has other ways to its transaction
+	opts     *sql.TxOptions // of InSQLTx
 
 	usesSavepoint bool // for work without an ID: see setSavepoint
 }
@@ -99,10 +102,16 @@ func (r *inTx) Window() time.Duration { return r.window }
 
 // Run implements [idemstore.Runner].
 func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
-	if err := r.checkRun(ctx, keep); err != nil {
+	switch err := r.checkRun(ctx, keep); {
+	case errors.Is(err, errNested) && r.isHeldAround(ctx, c.ID):
+		return nil, fmt.Errorf("%w; %s", err, ownClaimHint)
+	case err != nil:
 		return nil, err
+	case !r.followsConnection() && r.isHeldAround(ctx, c.ID): // SQLite would wait for its busy timeout
+		return nil, errOwnClaim
 	}
-	return r.run(ctx, &attempt{claim: c, keep: keep, work: work})
+	rec, err := r.run(ctx, &attempt{claim: c, keep: keep, work: work})
+	return rec, r.explainRunning(ctx, c.ID, err)
 }
 
 // RunBatch implements [idemstore.BatchRunner].
@@ -111,17 +120,19 @@ func (r *inTx) RunBatch(ctx context.Context, consumer string, messages []idem.Id
 		return err
 	}
 	var first []bool
-	_, err := r.run(ctx, &attempt{
+	a := &attempt{
 		claim: sqlcommon.NewBatchClaim(),
 		keep:  sqlcommon.BatchClaimKeep,
-		claimBatch: func(ctx context.Context, t *transaction) (err error) {
-			first, err = send(ctx, t, func(ctx context.Context, tx Tx) ([]bool, error) {
-				return r.firstBatch(ctx, tx, consumer, messages, keep)
-			})
-			return err
-		},
-		work: func(ctx context.Context) ([]byte, error) { return nil, work(ctx, first) },
-	})
+		work:  func(ctx context.Context) ([]byte, error) { return nil, work(ctx, first) },
+	}
+	a.claimBatch = func(ctx context.Context, t *transaction) (err error) {
+		first, err = send(ctx, t, func(ctx context.Context, tx Tx) ([]bool, error) {
+			return r.firstBatch(ctx, tx, consumer, messages, keep)
+		})
+		a.batchIDs = claimedIDs(consumer, messages, first)
+		return err
+	}
+	_, err := r.run(ctx, a)
 	return err
 }
 

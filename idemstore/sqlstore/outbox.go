@@ -93,6 +93,18 @@ func (o *Outbox) Enqueue(ctx context.Context, tx Tx, msgs ...idemoutbox.Message)
 	if tx == nil || tx == (*sql.Tx)(nil) {
 		return errors.New("sqlstore: Enqueue got a nil transaction; sqlstore.TxFrom returns one only under InSQLTx, for the same database")
 	}
+	return o.enqueue(ctx, scopeOf(ctx, tx), tx, msgs)
+}
+
+// enqueue shows the write to scope, the handler's run that has tx. scope is nil if there is none.
+func (o *Outbox) enqueue(ctx context.Context, scope *txScope, tx Tx, msgs []idemoutbox.Message) error {
+	if scope == nil || len(msgs) == 0 {
+		return o.write(ctx, tx, msgs)
+	}
+	return scope.enqueue(ctx, func() error { return o.write(ctx, tx, msgs) })
+}
+
+func (o *Outbox) write(ctx context.Context, tx Tx, msgs []idemoutbox.Message) error {
 	_, err := sqlcommon.Call(ctx, o.store.timeout, func(ctx context.Context) (struct{}, error) {
 		return struct{}{}, o.store.dialect.requireTx(ctx, tx)
 	})
@@ -131,5 +143,5 @@ func (e enqueuer) Enqueue(ctx context.Context, msgs ...idemoutbox.Message) error
 		return fmt.Errorf("%w: outbox %q needs the context of work under sqlstore's InTx or InSQLTx, on the pool that was given to Enqueuer",
 			idemoutbox.ErrNoTransaction, e.outbox.Name())
 	}
-	return e.outbox.Enqueue(ctx, scope.use(), msgs...)
+	return e.outbox.enqueue(ctx, scope, scope.use(), msgs)
 }
