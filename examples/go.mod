@@ -12,6 +12,7 @@ require (
 	github.com/eclipse/paho.golang v0.24.0
 	github.com/idem-go/idem v0.1.0
 	github.com/idem-go/idem/adapters/idemamqp v0.1.0
+	github.com/idem-go/idem/adapters/idemgorm v0.1.0
 	github.com/idem-go/idem/adapters/idemkafka v0.1.0
 	github.com/idem-go/idem/adapters/idemlambda v0.1.0
 	github.com/idem-go/idem/adapters/idemnats v0.1.0
@@ -119,6 +120,7 @@ require (
 replace (
 	github.com/idem-go/idem => ..
 	github.com/idem-go/idem/adapters/idemamqp => ../adapters/idemamqp
+	github.com/idem-go/idem/adapters/idemgorm => ../adapters/idemgorm
 	github.com/idem-go/idem/adapters/idemkafka => ../adapters/idemkafka
 	github.com/idem-go/idem/adapters/idemlambda => ../adapters/idemlambda
 	github.com/idem-go/idem/adapters/idemnats => ../adapters/idemnats

@@ -38,7 +38,7 @@ func (b *billing) handle(ctx context.Context, d *idemamqp.Delivery) error {
 		return idem.WithOutcome(err, idem.Reject) // another attempt can't help
 	}
 	row := bill{OrderID: o.ID, Cents: o.Cents}
-	if err := session(ctx, b.orm).Create(&row).Error; err != nil {
+	if err := b.orm.WithContext(ctx).Create(&row).Error; err != nil {
 		return err
 	}
 	body, err := json.Marshal(row)

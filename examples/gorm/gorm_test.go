@@ -24,28 +24,13 @@ func TestTheHandlerLeavesOneBillAndOneEvent(t *testing.T) {
 	require.EqualValues(t, 1, countRows(t, orm, "idem_outbox"))
 }
 
-func TestWithContextLeavesABillForEachAttempt(t *testing.T) {
+func TestAWriteWithoutTheContextLeavesABillForEachAttempt(t *testing.T) {
 	orm := failTwiceAndDuplicate(t, func(b *billing) handler {
-		return func(ctx context.Context, _ *idemamqp.Delivery) error {
-			return b.orm.WithContext(ctx).Create(&bill{}).Error
+		return func(context.Context, *idemamqp.Delivery) error {
+			return b.orm.Create(&bill{}).Error
 		}
 	})
 	require.EqualValues(t, 3, countRows(t, orm, "bills"))
-}
-
-func TestAHandlerCannotCommitTheInboxsTransaction(t *testing.T) {
-	orm := failTwiceAndDuplicate(t, func(b *billing) handler {
-		return func(ctx context.Context, _ *idemamqp.Delivery) error {
-			session(ctx, b.orm).Commit()
-			session(ctx, b.orm).Begin().Create(&bill{}).Rollback()
-			tx := session(ctx, b.orm).Begin()
-			defer tx.Rollback()
-			tx.Create(&bill{})
-			_ = tx.Transaction(func(tx *gorm.DB) error { return errors.Join(tx.Create(&bill{}).Error, errors.New("undo")) })
-			return tx.Commit().Error
-		}
-	})
-	require.EqualValues(t, 1, countRows(t, orm, "bills"))
 }
 
 // failTwiceAndDuplicate delivers one message twice. The first two attempts fail after the handler
@@ -68,7 +53,7 @@ func failTwiceAndDuplicate(t *testing.T, newHandler func(*billing) handler) *gor
 		}
 		return err
 	}
-	receiver := &idemamqp.Receiver{Handle: idemstore.Inbox(store.InTx(begin(orm)), "billing", failTwice), MaxAttempts: 3}
+	receiver := &idemamqp.Receiver{Handle: idemstore.Inbox(store.InSQLTx(nil), "billing", failTwice), MaxAttempts: 3}
 	for range 2 {
 		d := idemamqp.NewDelivery("orders", amqp.Delivery{MessageId: "m1", Body: []byte(`{"id": "o1", "cents": 500}`)})
 		require.NoError(t, receiver.Receive(t.Context(), d))

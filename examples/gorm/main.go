@@ -23,6 +23,7 @@ import (
 	"gorm.io/gorm"
 
 	"github.com/idem-go/idem/adapters/idemamqp"
+	"github.com/idem-go/idem/adapters/idemgorm"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/sqlstore"
@@ -65,7 +66,7 @@ func serve(ctx context.Context, dsn, orders, billed string) error {
 
 	b := &billing{orm: orm, events: outbox.Enqueuer(db), topic: billed}
 	receiver := &idemamqp.Receiver{
-		Handle:      idemstore.Inbox(store.InTx(begin(orm)), "billing", b.handle, idemstore.WithInboxFingerprint(fingerprint)),
+		Handle:      idemstore.Inbox(store.InSQLTx(nil), "billing", b.handle, idemstore.WithInboxFingerprint(fingerprint)),
 		MaxAttempts: 5,
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second, // Kubernetes kills a pod after 30 seconds
@@ -90,6 +91,9 @@ func dial() (*amqp.Connection, error) { return amqp.Dial(amqpURL) }
 func open(dsn string, connections int) (*gorm.DB, *sql.DB, error) {
 	orm, err := gorm.Open(postgres.Open(dsn))
 	if err != nil {
+		return nil, nil, err
+	}
+	if err := orm.Use(idemgorm.Plugin{}); err != nil {
 		return nil, nil, err
 	}
 	db, err := orm.DB()

@@ -1,0 +1,20 @@
+module github.com/idem-go/idem/adapters/idemgorm
+
+go 1.24.0
+
+require (
+	github.com/idem-go/idem v0.0.0-20261226104357-e086d0657a94
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226110206-d61038bcbb90
+	gorm.io/gorm v1.31.2
+)
+
+require (
+	github.com/jinzhu/inflection v1.0.0 // indirect
+	github.com/jinzhu/now v1.1.5 // indirect
+	golang.org/x/text v0.20.0 // indirect
+)
+
+replace (
+	github.com/idem-go/idem => ../..
+	github.com/idem-go/idem/idemstore/sqlstore => ../../idemstore/sqlstore
+)

@@ -1,0 +1,54 @@
+package idemgorm
+
+import (
+	"strings"
+
+	"gorm.io/gorm"
+	"gorm.io/gorm/clause"
+)
+
+// kind is what a statement may do.
+type kind struct {
+	writes  bool
+	updates bool // it changes rows that exist
+	locks   bool // it locks what it reads
+	wrapped bool // GORM is about to begin its default transaction around it
+}
+
+func createKind(orm *gorm.DB) kind {
+	conflict, isUpsert := orm.Statement.Clauses["ON CONFLICT"].Expression.(clause.OnConflict)
+	return kind{writes: true, updates: isUpsert && !conflict.DoNothing, wrapped: !orm.SkipDefaultTransaction}
+}
+
+func updateKind(orm *gorm.DB) kind {
+	return kind{writes: true, updates: true, wrapped: !orm.SkipDefaultTransaction}
+}
+
+// queryKind takes raw SQL for a write unless it begins with SELECT, since it may have a RETURNING.
+func queryKind(orm *gorm.DB) kind {
+	if raw := orm.Statement.SQL.String(); raw != "" {
+		writes := !beginsWith(raw, "SELECT")
+		return kind{writes: writes, updates: writes, locks: true}
+	}
+	_, locks := orm.Statement.Clauses["FOR"]
+	return kind{locks: locks}
+}
+
+func execKind(orm *gorm.DB) kind {
+	raw := orm.Statement.SQL.String()
+	if beginsWith(raw, "SAVEPOINT") || beginsWith(raw, "ROLLBACK") || beginsWith(raw, "RELEASE") {
+		return kind{}
+	}
+	return kind{writes: true, updates: !beginsWith(raw, "INSERT") || strings.Contains(strings.ToUpper(raw), "UPDATE "), locks: true}
+}
+
+func beginsWith(query, keyword string) bool {
+	query = strings.TrimSpace(query)
+	return len(query) >= len(keyword) && strings.EqualFold(query[:len(keyword)], keyword)
+}
+
+// savepointName returns the name with which a SAVEPOINT or a ROLLBACK TO ends.
+func savepointName(query string) string {
+	words := strings.Fields(strings.TrimRight(query, "; \t\n"))
+	return strings.ToLower(words[len(words)-1])
+}

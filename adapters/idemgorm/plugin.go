@@ -1,0 +1,156 @@
+// Package idemgorm runs GORM in the transaction of a handler, so that existing repositories commit
+// together with the inbox's claim and the outbox's events.
+//
+//	err := orm.Use(idemgorm.Plugin{})
+//	db, err := orm.DB()
+//	store := sqlstore.New(db, sqlstore.PostgreSQL)
+//	handle := idemstore.Inbox(store.InSQLTx(nil), "billing", bill)
+//
+// In work under [sqlstore.Store.InSQLTx] on that pool, orm.WithContext(ctx) is in the work's
+// transaction, and Begin and Transaction make savepoints. Elsewhere nothing changes.
+//
+// A transaction is one connection. What that can't honour, such as two statements at once, fails the
+// run: nothing is committed, even if the handler ignores the error. The README lists these cases.
+//
+// A call without the handler's context, or on the *sql.DB, still commits alone.
+package idemgorm
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"gorm.io/gorm"
+
+	"github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/internal/sqlrun"
+)
+
+// Plugin puts GORM's statements into the transaction that their context belongs to. Pass it to Use
+// right after [gorm.Open], before you derive other handles. It doesn't work with dbresolver.
+type Plugin struct{}
+
+// Name implements [gorm.Plugin].
+func (Plugin) Name() string { return "idem" }
+
+// Initialize implements [gorm.Plugin].
+func (Plugin) Initialize(orm *gorm.DB) error {
+	if hasResolver(orm) {
+		return errResolver
+	}
+	db, ok := unwrap(orm.ConnPool).(*sql.DB)
+	if !ok {
+		return fmt.Errorf("idemgorm: GORM's ConnPool is a %T, but must be a *sql.DB", orm.ConnPool)
+	}
+	p := &pool{ConnPool: db, db: db}
+	if prepared, ok := orm.ConnPool.(*gorm.PreparedStmtDB); ok {
+		prepared.ConnPool = p // programs assert the type of the outer one
+	} else {
+		orm.ConnPool, orm.Statement.ConnPool = p, p
+	}
+
+	const name = "idem:route"
+	callbacks := orm.Callback()
+	return errors.Join(
+		callbacks.Create().Before("*").Register(name, p.router(createKind)),
+		callbacks.Update().Before("*").Register(name, p.router(updateKind)),
+		callbacks.Delete().Before("*").Register(name, p.router(updateKind)),
+		callbacks.Query().Before("*").Register(name, p.router(queryKind)),
+		callbacks.Raw().Before("*").Register(name, p.router(execKind)),
+		callbacks.Row().Before("*").Register(name, p.routeRow),
+	)
+}
+
+func hasResolver(orm *gorm.DB) bool { return orm.Plugins["gorm:db_resolver"] != nil }
+
+// pool takes the place of the *sql.DB, since Begin runs no callbacks. Statements are routed in
+// callbacks, since those that GORM has prepared don't pass the pool.
+type pool struct {
+	gorm.ConnPool
+	db            *sql.DB
+	warnedOfBegin atomic.Bool
+}
+
+// GetDBConn implements [gorm.GetDBConnector].
+func (p *pool) GetDBConn() (*sql.DB, error) { return p.db, nil }
+
+// BeginTx implements [gorm.ConnPoolBeginner].
+func (p *pool) BeginTx(ctx context.Context, opts *sql.TxOptions) (gorm.ConnPool, error) {
+	if r := p.runOf(ctx); r != nil {
+		return r.begin(ctx, opts, kind{writes: true})
+	}
+	return p.db.BeginTx(ctx, opts)
+}
+
+// runOf returns the run that ctx belongs to, or nil if GORM is to work as without the plugin.
+func (p *pool) runOf(ctx context.Context) *run {
+	scope := sqlrun.Find(ctx, p.db)
+	if scope == nil {
+		return nil
+	}
+	tx := scope.Tx()
+	if tx == nil {
+		if !p.warnedOfBegin.Swap(true) {
+			scope.Warn(ctx, "idemgorm: the plugin does nothing under InTx, so orm.WithContext(ctx) commits alone; use InSQLTx")
+		}
+		return nil
+	}
+	return scope.Attach(func() sqlrun.Checker { return &run{scope: scope, tx: tx, pool: p} }).(*run)
+}
+
+// router returns the callback that chooses the connection of a statement.
+func (p *pool) router(kindOf func(*gorm.DB) kind) func(*gorm.DB) {
+	return func(orm *gorm.DB) {
+		stmt := orm.Statement
+		if routed, ok := stmt.ConnPool.(*outerConn); ok { // the handle is used again, maybe with another context
+			stmt.ConnPool = routed.replaced
+		}
+		below := unwrap(stmt.ConnPool)
+		if nested, ok := below.(*nestedConn); ok {
+			stmt.ConnPool = &nestedConn{conn{run: nested.run, savepoint: nested.savepoint, kind: kindOf(orm)}}
+			return
+		}
+		switch r := p.runOf(stmt.Context); {
+		case r == nil || orm.Error != nil:
+		case hasResolver(orm):
+			_ = orm.AddError(r.refuse(errResolver))
+		case below == p.db:
+			stmt.ConnPool = &outerConn{conn: conn{run: r, kind: kindOf(orm)}, replaced: stmt.ConnPool}
+		case !p.isChosenByProgram(stmt.Context, below):
+			_ = orm.AddError(r.refuse(fmt.Errorf("%w (its ConnPool is a %T)", errOtherConn, below)))
+		}
+	}
+}
+
+// isChosenByProgram reports whether the program has set a statement's ConnPool to the handler's
+// transaction itself, or to another database.
+func (p *pool) isChosenByProgram(ctx context.Context, c gorm.ConnPool) bool {
+	_, isPool := c.(*sql.DB)
+	tx, _ := sqlstore.TxFrom(ctx, p.db)
+	return isPool || c == tx || c == sqlstore.DB(ctx, p.db)
+}
+
+// routeRow also gives Row a result if the statement has failed already. GORM would return nil, whose
+// Scan panics.
+func (p *pool) routeRow(orm *gorm.DB) {
+	p.router(queryKind)(orm)
+	if orm.Error == nil || p.runOf(orm.Statement.Context) == nil {
+		return
+	}
+	orm.Statement.Dest = failedRow(p.db, orm.Error)
+}
+
+// unwrap returns what is below GORM's cache of prepared statements and the plugin's pool.
+func unwrap(c gorm.ConnPool) gorm.ConnPool {
+	switch c := c.(type) {
+	case *gorm.PreparedStmtDB:
+		return unwrap(c.ConnPool)
+	case *gorm.PreparedStmtTX:
+		return unwrap(c.Tx)
+	case *pool:
+		return c.db
+	}
+	return c
+}
