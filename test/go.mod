@@ -8,6 +8,7 @@ require (
 	github.com/ThreeDotsLabs/watermill-sql/v4 v4.1.2
 	github.com/allegro/bigcache/v3 v3.1.0
 	github.com/aws/aws-sdk-go-v2 v1.48.0
+	github.com/aws/aws-sdk-go-v2/service/dynamodb v1.74.1
 	github.com/aws/aws-sdk-go-v2/service/sqs v1.53.0
 	github.com/coocood/freecache v1.2.7
 	github.com/gin-gonic/gin v1.12.0
@@ -23,6 +24,7 @@ require (
 	github.com/idem-go/idem/adapters/idemredis v0.1.0
 	github.com/idem-go/idem/adapters/idemsqs v0.1.0
 	github.com/idem-go/idem/adapters/idemwatermill v0.1.0
+	github.com/idem-go/idem/idemstore/dynamostore v0.1.0
 	github.com/idem-go/idem/idemstore/pgstore v0.1.0
 	github.com/idem-go/idem/idemstore/redisstore v0.1.0
 	github.com/idem-go/idem/idemstore/sqlstore v0.1.0
@@ -47,6 +49,8 @@ require (
 	filippo.io/edwards25519 v1.2.0 // indirect
 	github.com/aws/aws-sdk-go-v2/internal/configsources v1.5.12 // indirect
 	github.com/aws/aws-sdk-go-v2/internal/endpoints/v2 v2.8.12 // indirect
+	github.com/aws/aws-sdk-go-v2/service/internal/accept-encoding v1.13.25 // indirect
+	github.com/aws/aws-sdk-go-v2/service/internal/endpoint-discovery v1.13.12 // indirect
 	github.com/aws/smithy-go v1.28.9 // indirect
 	github.com/bytedance/gopkg v0.1.3 // indirect
 	github.com/bytedance/sonic v1.15.0 // indirect
@@ -120,6 +124,7 @@ replace (
 	github.com/idem-go/idem/adapters/idemredis => ../adapters/idemredis
 	github.com/idem-go/idem/adapters/idemsqs => ../adapters/idemsqs
 	github.com/idem-go/idem/adapters/idemwatermill => ../adapters/idemwatermill
+	github.com/idem-go/idem/idemstore/dynamostore => ../idemstore/dynamostore
 	github.com/idem-go/idem/idemstore/pgstore => ../idemstore/pgstore
 	github.com/idem-go/idem/idemstore/redisstore => ../idemstore/redisstore
 	github.com/idem-go/idem/idemstore/sqlstore => ../idemstore/sqlstore

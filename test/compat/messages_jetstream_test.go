@@ -88,10 +88,14 @@ func (b jetStream) publisher() (idemoutbox.Publisher, string) {
 	return idemnats.NewPublisher(b.js), b.subject(source)
 }
 
-func (b jetStream) consume(_ bool, result error) delivered {
+func (b jetStream) consume(ids idSource, result error) delivered {
+	opts := []idemnats.Option{idemnats.WithDeadLetterPrefix(dead)}
+	if ids == tenantID {
+		opts = append(opts, idemnats.WithIDFrom(readTenant))
+	}
 	body := func(d *idemnats.Delivery) string { return string(d.Msg().Data()) }
 	return consumeOne(b.t, result, body, func(ctx context.Context, r *idemnats.Receiver) error {
-		return idemnats.Run(ctx, b.js, source, group, r, 1, idemnats.WithDeadLetterPrefix(dead))
+		return idemnats.Run(ctx, b.js, source, group, r, 1, opts...)
 	})
 }
 
@@ -106,13 +110,13 @@ func TestARedriveWithinJetStreamsDuplicateWindow(t *testing.T) {
 	open := opener(openJetStream)
 	redrive := func(t *testing.T) wireMessage {
 		b := open.with(t, source, open.publish(t))
-		b.consume(true, errDeclined)
+		b.consume(outboxID, errDeclined)
 		_, err := b.redrive()
 		require.NoError(t, err)
 		return b.get(source)
 	}
 	withFixture(t, "jetstream-redriven", redrive, func(t *testing.T, released wireMessage) {
-		require.Equal(t, delivered{"m1", tenant, orderBody}, open.with(t, source, released).consume(true, nil))
+		require.Equal(t, delivered{"m1", tenant, orderBody}, open.with(t, source, released).consume(outboxID, nil))
 		require.Subset(t, redrive(t).Headers, released.Headers)
 	})
 }

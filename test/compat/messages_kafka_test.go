@@ -63,10 +63,14 @@ func (b kafka) publisher() (idemoutbox.Publisher, string) {
 	return idemkafka.NewPublisher(b.client()), source
 }
 
-func (b kafka) consume(outboxID bool, result error) delivered {
+func (b kafka) consume(ids idSource, result error) delivered {
 	opts := []idemkafka.Option{idemkafka.WithDeadLetterTopic(dead)}
-	if outboxID {
+	switch ids {
+	case defaultID:
+	case outboxID:
 		opts = append(opts, idemkafka.WithOutboxID())
+	case tenantID:
+		opts = append(opts, idemkafka.WithIDFrom(readTenant))
 	}
 	body := func(d *idemkafka.Delivery) string { return string(d.Msg().Value) }
 	return consumeOne(b.t, result, body, func(ctx context.Context, r *idemkafka.Receiver) error {

@@ -76,14 +76,18 @@ func (b rabbitMQ) publisher() (idemoutbox.Publisher, string) {
 	return p, b.name
 }
 
-func (b rabbitMQ) consume(_ bool, result error) delivered {
+func (b rabbitMQ) consume(ids idSource, result error) delivered {
+	opts := []idemamqp.Option{idemamqp.WithDeadLetterQueue(b.rename(dead))}
+	if ids == tenantID {
+		opts = append(opts, idemamqp.WithIDFrom(readTenant))
+	}
 	var exchange string
 	body := func(d *idemamqp.Delivery) string {
 		exchange = d.Msg().Exchange
 		return string(d.Msg().Body)
 	}
 	seen := consumeOne(b.t, result, body, func(ctx context.Context, r *idemamqp.Receiver) error {
-		return idemamqp.Run(ctx, dialRabbitMQ, b.name, r, 1, idemamqp.WithDeadLetterQueue(b.rename(dead)))
+		return idemamqp.Run(ctx, dialRabbitMQ, b.name, r, 1, opts...)
 	})
 	require.Equal(b.t, exchangeName, exchange, "a redriven message keeps its route")
 	return seen

@@ -49,10 +49,14 @@ func (b redisStreams) publisher() (idemoutbox.Publisher, string) {
 	return idemredis.NewPublisher(b.client), source
 }
 
-func (b redisStreams) consume(outboxID bool, result error) delivered {
+func (b redisStreams) consume(ids idSource, result error) delivered {
 	opts := []idemredis.Option{idemredis.WithDeadLetterStream(dead)}
-	if outboxID {
+	switch ids {
+	case defaultID:
+	case outboxID:
 		opts = append(opts, idemredis.WithOutboxID())
+	case tenantID:
+		opts = append(opts, idemredis.WithIDFrom(readTenant))
 	}
 	body := func(d *idemredis.Delivery) string { return d.Header(bodyField) }
 	return consumeOne(b.t, result, body, func(ctx context.Context, r *idemredis.Receiver) error {

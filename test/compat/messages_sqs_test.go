@@ -31,12 +31,14 @@ func (a motoAccount) Do(r *http.Request) (*http.Response, error) {
 	return http.DefaultClient.Do(r)
 }
 
+var madeUpCredentials = aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
+	return aws.Credentials{AccessKeyID: "test", SecretAccessKey: "test"}, nil
+})
+
 func newSQSClient(endpoint string) *sqs.Client {
 	return sqs.New(sqs.Options{
 		Region: "eu-central-1", BaseEndpoint: &endpoint, HTTPClient: motoAccount(1e11 + rand.Int64N(9e11)),
-		Credentials: aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
-			return aws.Credentials{AccessKeyID: "test", SecretAccessKey: "test"}, nil
-		}),
+		Credentials: madeUpCredentials,
 	})
 }
 
@@ -82,10 +84,14 @@ func (b sqsQueues) publisher() (idemoutbox.Publisher, string) {
 	return idemsqs.NewPublisher(b.client), *b.urls[source]
 }
 
-func (b sqsQueues) consume(outboxID bool, result error) delivered {
+func (b sqsQueues) consume(ids idSource, result error) delivered {
 	opts := []idemsqs.Option{idemsqs.WithDeadLetterQueue(*b.urls[dead])}
-	if outboxID {
+	switch ids {
+	case defaultID:
+	case outboxID:
 		opts = append(opts, idemsqs.WithOutboxID())
+	case tenantID:
+		opts = append(opts, idemsqs.WithIDFrom(readTenant))
 	}
 	body := func(d *idemsqs.Delivery) string { return *d.Msg().Body }
 	return consumeOne(b.t, result, body, func(ctx context.Context, r *idemsqs.Receiver) error {

@@ -24,9 +24,18 @@ type broker interface {
 
 	// These use the adapter.
 	publisher() (p idemoutbox.Publisher, topic string)
-	consume(outboxID bool, result error) delivered
+	consume(ids idSource, result error) delivered
 	redrive() (int, error)
 }
+
+// idSource says where a consumer reads a message's id.
+type idSource int
+
+const (
+	defaultID idSource = iota
+	outboxID
+	tenantID // the header "tenant", with WithIDFrom
+)
 
 // The names are the same in each run, since the checksum in idem-first-id includes them.
 const source, dead = "QUEUE", "QUEUE_dead"
@@ -52,6 +61,8 @@ type messagesDump struct{ Outbox, Foreign journey }
 
 const tenant, orderBody = "ż 1", `{"cents": 500}`
 
+var foreignMessage = wireMessage{Headers: map[string]string{"tenant": tenant}, Body: orderBody}
+
 var errDeclined = errors.New("the card is declined")
 
 var brokers = map[string]opener{
@@ -71,8 +82,7 @@ func TestMessages(t *testing.T) {
 type opener func(t *testing.T) broker
 
 func (open opener) record(t *testing.T) messagesDump {
-	foreign := wireMessage{Headers: map[string]string{"tenant": tenant}, Body: orderBody}
-	return messagesDump{Outbox: open.travel(t, open.publish(t), true), Foreign: open.travel(t, foreign, false)}
+	return messagesDump{Outbox: open.travel(t, open.publish(t), outboxID), Foreign: open.travel(t, foreignMessage, defaultID)}
 }
 
 func (open opener) check(t *testing.T, released messagesDump) {
@@ -85,17 +95,17 @@ func (open opener) check(t *testing.T, released messagesDump) {
 	})
 	t.Run("a published message is read and dead-lettered", func(t *testing.T) {
 		b := open.with(t, source, old.Published)
-		require.Equal(t, old.Delivered, b.consume(true, errDeclined))
+		require.Equal(t, old.Delivered, b.consume(outboxID, errDeclined))
 		require.Subset(t, slices.Collect(maps.Keys(b.get(dead).Headers)), slices.Collect(maps.Keys(old.DeadLetter.Headers)))
 	})
 	t.Run("a redriven message is read", func(t *testing.T) {
-		require.Equal(t, old.Delivered, open.with(t, source, old.Redriven).consume(true, nil))
+		require.Equal(t, old.Delivered, open.with(t, source, old.Redriven).consume(outboxID, nil))
 	})
 	t.Run("a dead letter is redriven", func(t *testing.T) {
-		require.Equal(t, old.Delivered, open.redriven(t, old.DeadLetter).consume(true, nil))
+		require.Equal(t, old.Delivered, open.redriven(t, old.DeadLetter).consume(outboxID, nil))
 	})
 	t.Run("a dead letter keeps the broker's id", func(t *testing.T) {
-		want, got := released.Foreign.Delivered, open.redriven(t, released.Foreign.DeadLetter).consume(false, nil)
+		want, got := released.Foreign.Delivered, open.redriven(t, released.Foreign.DeadLetter).consume(defaultID, nil)
 		if strings.Contains(t.Name(), "kafka/fd62ad8") {
 			want.ID = got.ID // it includes the record's timestamp, which these dead letters lack
 		}
@@ -105,7 +115,7 @@ func (open opener) check(t *testing.T, released messagesDump) {
 		return // its redrives gave a message a new id
 	}
 	t.Run("a redriven message has the broker's first id", func(t *testing.T) {
-		require.Equal(t, released.Foreign.Delivered, open.with(t, source, released.Foreign.Redriven).consume(false, nil))
+		require.Equal(t, released.Foreign.Delivered, open.with(t, source, released.Foreign.Redriven).consume(defaultID, nil))
 	})
 	t.Run("a redrive writes what it wrote", func(t *testing.T) {
 		for _, old := range []journey{released.Outbox, released.Foreign} {
@@ -122,9 +132,9 @@ func (open opener) publish(t *testing.T) wireMessage {
 	return b.get(source)
 }
 
-func (open opener) travel(t *testing.T, m wireMessage, outboxID bool) journey {
+func (open opener) travel(t *testing.T, m wireMessage, ids idSource) journey {
 	b := open.with(t, source, m)
-	j := journey{Published: m, Delivered: b.consume(outboxID, errDeclined), DeadLetter: b.get(dead)}
+	j := journey{Published: m, Delivered: b.consume(ids, errDeclined), DeadLetter: b.get(dead)}
 	j.Redriven = open.redriven(t, j.DeadLetter).get(source)
 	return j
 }
