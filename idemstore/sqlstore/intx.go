@@ -110,8 +110,12 @@ func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, w
 	case !r.followsConnection() && r.isHeldAround(ctx, c.ID): // SQLite would wait for its busy timeout
 		return nil, errOwnClaim
 	}
-	rec, err := r.run(ctx, &attempt{claim: c, keep: keep, work: work})
-	return rec, r.explainRunning(ctx, c.ID, err)
+	a := &attempt{claim: c, keep: keep, work: work}
+	rec, err := r.run(ctx, a)
+	if workBegan := a.scope != nil; err != nil && !workBegan {
+		err = r.explainClaim(ctx, c.ID, err)
+	}
+	return rec, err
 }
 
 // RunBatch implements [idemstore.BatchRunner].

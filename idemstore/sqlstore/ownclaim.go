@@ -54,15 +54,19 @@ func (s *Store) isHeldAround(ctx context.Context, id idemstore.ID) bool {
 	})
 }
 
-// explainRunning tells a Run that has found its ID running whether it has met the work around it.
-// Two pools may or may not reach the same table.
-func (s *Store) explainRunning(ctx context.Context, id idemstore.ID, err error) error {
+// explainClaim tells a Run that couldn't claim id whether it has met the work around it. Two pools
+// may or may not reach the same table, and a wait for a batch's claim looks like an outage.
+func (s *Store) explainClaim(ctx context.Context, id idemstore.ID, err error) error {
 	switch {
-	case !errors.Is(err, idemstore.ErrRunning) || len(holders(ctx, id)) == 0:
+	case len(holders(ctx, id)) == 0:
 		return err
-	case s.isHeldAround(ctx, id):
+	case errors.Is(err, idemstore.ErrRunning) && s.isHeldAround(ctx, id):
 		return errOwnClaim
 	}
+	return withOwnClaimHint(err)
+}
+
+func withOwnClaimHint(err error) error {
 	return fmt.Errorf("%w; if both use one table: %s", err, ownClaimHint)
 }
 
@@ -80,7 +84,7 @@ func (s *Store) recordUnlessOwn(ctx context.Context, tx Tx, consumer string, mes
 	defer cancel()
 	first, err := record(bounded)
 	if err != nil {
-		return nil, fmt.Errorf("%w; if both use one table: %s", err, ownClaimHint)
+		return nil, withOwnClaimHint(err)
 	}
 	for i, message := range messages {
 		if first[i] {
