@@ -38,12 +38,16 @@ func ExampleOnce() {
 	type Refund struct{ Number, Cents int }
 	ctx, runner := context.Background(), &idemstore.ClaimFirst{Store: idemstore.NewMemory(), KeepFingerprint: true}
 	customer, requestID, refunds := "ann", "request-1", 0
+	createRefund := func(_ context.Context, cents int) (Refund, error) {
+		refunds++
+		return Refund{Number: refunds, Cents: cents}, nil
+	}
 
+	const keep = 7 * 24 * time.Hour // longer than any caller retries
 	for range 2 {
 		claim := idemstore.Claim{ID: idemstore.NewID("refund", customer, requestID), Fingerprint: idemstore.NewFingerprint(1, []byte("500"))}
-		refund, err := idemstore.Once(ctx, runner, claim, 24*time.Hour, func(context.Context) (Refund, error) {
-			refunds++
-			return Refund{Number: refunds, Cents: 500}, nil
+		refund, err := idemstore.Once(ctx, runner, claim, keep, func(ctx context.Context) (Refund, error) {
+			return createRefund(ctx, 500) // pass on this ctx: under InTx it has the transaction
 		})
 		fmt.Println(refund, err)
 	}

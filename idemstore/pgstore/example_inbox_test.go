@@ -22,6 +22,7 @@ type Delivery struct {
 
 type Order struct {
 	Number, Tenant, Account string
+	Payment                 string // the id of one attempt to pay
 	Cents                   int
 }
 

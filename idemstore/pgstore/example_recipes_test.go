@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"net/http"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -16,30 +18,33 @@ import (
 	"github.com/idem-go/idem/idemstore/pgstore"
 )
 
-// This is the code of docs/recipes.md, which recipes_test.go runs.
+// This is the code of docs/recipes.md, and of Once in docs/inbox.md, which recipes_test.go runs.
 
 type Handler = func(context.Context, *Delivery) error
+
+type Charge struct{ Status, Receipt string } // Status is "paid" or "declined"
 
 type checkout struct {
 	pool   *pgxpool.Pool
 	calls  *idemstore.ClaimFirst // not InTx, whose claim a failed handler would roll back
-	charge func(ctx context.Context, key string, o Order) (receipt string, err error)
+	charge func(ctx context.Context, key string, o Order) (Charge, error)
 }
 
 func (c *checkout) handle(ctx context.Context, d *Delivery) error {
-	claim := idemstore.Claim{ID: idemstore.NewID("charge", d.Order.Tenant, d.Order.Number), Fingerprint: fingerprint(d)}
-	receipt, err := idemstore.Once(ctx, c.calls, claim, 7*24*time.Hour, func(ctx context.Context) (string, error) {
+	claim := idemstore.Claim{ID: idemstore.NewID("charge", d.Order.Tenant, d.Order.Payment), Fingerprint: fingerprint(d)}
+	charge, err := idemstore.Once(ctx, c.calls, claim, 7*24*time.Hour, func(ctx context.Context) (Charge, error) {
 		return c.charge(ctx, idemstore.IDFrom(ctx), d.Order)
 	})
 	switch {
 	case errors.Is(err, idemstore.ErrUnavailable):
 		return idem.Transient(err)
-	case errors.Is(err, idemstore.ErrNoResult): // it is charged, but a long outage has lost the receipt
+	case errors.Is(err, idemstore.ErrNoResult):
+		charge.Status = "unknown" // the call was made, but a long outage has lost its result
 	case err != nil:
 		return err
 	}
-	_, err = pgstore.DB(ctx, c.pool).Exec(ctx,
-		`INSERT INTO payments (number, receipt) VALUES ($1, $2) ON CONFLICT (number) DO NOTHING`, d.Order.Number, receipt)
+	_, err = pgstore.DB(ctx, c.pool).Exec(ctx, `INSERT INTO payments (id, status, receipt) VALUES ($1, $2, $3) ON CONFLICT (id) DO NOTHING`,
+		d.Order.Payment, charge.Status, charge.Receipt)
 	return err
 }
 
@@ -47,6 +52,52 @@ func (c *checkout) inbox(callPool *pgxpool.Pool, opts ...pgstore.Option) Handler
 	c.calls = &idemstore.ClaimFirst{Store: pgstore.New(callPool, opts...), KeepFingerprint: true}
 	runner := pgstore.New(c.pool, opts...).InTx(pgx.TxOptions{})
 	return idemstore.Inbox(runner, "checkout", c.handle, idemstore.WithInboxFingerprint(fingerprint))
+}
+
+func payOut(ctx context.Context, pay func(ctx context.Context, key string, cents int) error, amounts []int) error {
+	for i, cents := range amounts {
+		if err := pay(ctx, fmt.Sprint(idemstore.IDFrom(ctx), "-", i), cents); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Event is what a provider sends to a webhook.
+type Event struct {
+	ID    string
+	Cents int
+}
+
+func webhook(pool *pgxpool.Pool, runner idemstore.Runner, verify func(*http.Request) (Event, error)) http.HandlerFunc {
+	const keep = 30 * 24 * time.Hour // longer than the provider repeats an event
+	return func(w http.ResponseWriter, r *http.Request) {
+		event, err := verify(r)
+		if err != nil || event.ID == "" {
+			http.Error(w, "the event is invalid", http.StatusBadRequest)
+			return
+		}
+		ctx, cancel := context.WithTimeout(r.Context(), 10*time.Second)
+		defer cancel()
+		claim := idemstore.Claim{ID: idemstore.NewID("refund-webhook", event.ID)}
+		_, err = idemstore.Once(ctx, runner, claim, keep, func(ctx context.Context) (struct{}, error) {
+			_, err := pgstore.DB(ctx, pool).Exec(ctx, `INSERT INTO refunds (cents) VALUES ($1)`, event.Cents)
+			return struct{}{}, err
+		})
+		if err != nil {
+			slog.WarnContext(ctx, "webhook failed", "event", event.ID, "error", err)
+			http.Error(w, "try again", http.StatusServiceUnavailable)
+		}
+	}
+}
+
+func refund(ctx context.Context, pool *pgxpool.Pool, runner idemstore.Runner, customer, requestID string, cents int) (int, error) {
+	const keep = 7 * 24 * time.Hour // longer than any caller retries
+	claim := idemstore.Claim{ID: idemstore.NewID("refund", customer, requestID), Fingerprint: idemstore.NewFingerprint(1, fmt.Append(nil, cents))}
+	return idemstore.Once(ctx, runner, claim, keep, func(ctx context.Context) (number int, err error) {
+		err = pgstore.DB(ctx, pool).QueryRow(ctx, `INSERT INTO refunds (cents) VALUES ($1) RETURNING number`, cents).Scan(&number)
+		return number, err
+	})
 }
 
 func tenantInbox(pool *pgxpool.Pool, schema string, batches idem.BatchOptions) Handler {
@@ -88,7 +139,8 @@ func debit(ctx context.Context, db DBTX, o Order) error {
 		return err
 	}
 	if balance < o.Cents {
-		return idem.WithOutcome(errors.New("the balance is too low"), idem.Reject)
+		_, err := db.Exec(ctx, `INSERT INTO declined (number) VALUES ($1)`, o.Number)
+		return err
 	}
 	_, err := db.Exec(ctx, `UPDATE accounts SET balance = $2 WHERE id = $1`, o.Account, balance-o.Cents)
 	return err

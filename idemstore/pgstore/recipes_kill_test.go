@@ -83,13 +83,13 @@ func TestCheckoutSurvivesKillsAndAnOutage(t *testing.T) {
 
 func runCheckout(t *testing.T, args []string) {
 	dsn, schema, provider, numbers := args[0], args[1], args[2], args[3:]
-	c := &checkout{pool: pgtest.Pool(t, dsn, pgtest.MaxConns(8)), charge: func(ctx context.Context, key string, o Order) (string, error) {
+	c := &checkout{pool: pgtest.Pool(t, dsn, pgtest.MaxConns(8)), charge: func(ctx context.Context, key string, o Order) (Charge, error) {
 		request, _ := http.NewRequestWithContext(ctx, http.MethodPost, provider+"/"+o.Number+"/"+key, nil)
 		response, err := http.DefaultClient.Do(request)
 		if err != nil {
-			return "", idem.Transient(err)
+			return Charge{}, idem.Transient(err)
 		}
-		return key, response.Body.Close()
+		return Charge{Status: "paid", Receipt: key}, response.Body.Close()
 	}}
 	r := &idem.Receiver[*Delivery]{
 		Handle: c.inbox(pgtest.Pool(t, dsn), pgstore.WithSchema(schema)), MaxAttempts: 5, Timeout: 10 * time.Second,

@@ -1,10 +1,13 @@
 package pgstore_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"testing"
 	"time"
 
@@ -14,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
 	"github.com/idem-go/idem/idemstore/pgstore"
@@ -37,7 +41,9 @@ func newShop(t *testing.T) *shop {
 	s.pool = pgtest.Pool(t, s.dsn, pgtest.Param("synchronous_commit", "off"))
 	s.Store = pgstore.New(s.pool, pgstore.WithSchema(s.schema), pgstore.WithLogger(s.log.Logger()))
 	_, err := s.pool.Exec(t.Context(), pgstore.Schema+pgstore.OutboxSchema+`CREATE TABLE bills (tenant text);
-		CREATE TABLE payments (number text UNIQUE, receipt text);
+		CREATE TABLE payments (id text UNIQUE, status text, receipt text);
+		CREATE TABLE refunds (number serial, cents int CHECK (cents > 0));
+		CREATE TABLE declined (number text);
 		CREATE TABLE accounts AS SELECT n::text AS id, 1000 AS balance FROM generate_series(0, 9) n`)
 	require.NoError(t, err)
 	return s
@@ -49,7 +55,8 @@ func (s *shop) number(query string, args ...any) (n int) {
 }
 
 func deliver(o Order) *Delivery {
-	return &Delivery{Delivery: inboxtest.Delivery{ID: "message of " + o.Number}, Order: o}
+	o.Payment = cmp.Or(o.Payment, o.Number)
+	return &Delivery{Delivery: inboxtest.Delivery{ID: "message of " + o.Payment}, Order: o}
 }
 
 // consume passes n orders to the Receiver, and returns when it has settled them.
@@ -64,9 +71,9 @@ func consume(t *testing.T, r *idem.Receiver[*Delivery], workers, n int, order fu
 
 func TestCheckoutChargesOnceThoughItsHandlerFails(t *testing.T) {
 	s, charges, providerErr := newShop(t), 0, errors.New("the response is lost")
-	c := &checkout{pool: s.pool, charge: func(context.Context, string, Order) (string, error) {
+	c := &checkout{pool: s.pool, charge: func(context.Context, string, Order) (Charge, error) {
 		charges++
-		return "r1", providerErr
+		return Charge{Status: "paid", Receipt: "r1"}, providerErr
 	}}
 	callPool := pgtest.Pool(t, s.dsn)
 	handle := c.inbox(callPool, pgstore.WithSchema(s.schema))
@@ -84,6 +91,7 @@ func TestCheckoutChargesOnceThoughItsHandlerFails(t *testing.T) {
 	lost := idemstore.Claim{ID: idemstore.NewID("charge", "", "2"), Token: idemstore.NewToken()}
 	require.NoError(t, s.Complete(t.Context(), lost, nil, time.Hour))
 	require.NoError(t, handle(t.Context(), deliver(Order{Number: "2"})), "a charge without its receipt")
+	assert.Equal(t, 1, s.number("SELECT count(*) FROM payments WHERE status = 'unknown'"))
 	assert.Equal(t, 2, s.number("SELECT count(*) FROM payments"))
 
 	callPool.Close()
@@ -91,6 +99,101 @@ func TestCheckoutChargesOnceThoughItsHandlerFails(t *testing.T) {
 		assert.True(t, idem.IsTransient(handle(t.Context(), deliver(Order{Number: "3"}))))
 	}
 	assert.Equal(t, 1, charges)
+}
+
+// provider remembers its response to each key, as one with idempotency keys does.
+type provider map[string]Charge
+
+func (p provider) charge(key, status string) Charge {
+	if _, known := p[key]; !known {
+		p[key] = Charge{Status: status}
+	}
+	return p[key]
+}
+
+func TestASecondCardIsChargedAfterADeclinedOne(t *testing.T) {
+	s, bank := newShop(t), provider{}
+	statuses := map[string]string{"first card": "declined", "second card": "paid"}
+	c := &checkout{pool: s.pool, charge: func(_ context.Context, key string, o Order) (Charge, error) {
+		return bank.charge(key, statuses[o.Payment]), nil
+	}}
+	handle := c.inbox(pgtest.Pool(t, s.dsn), pgstore.WithSchema(s.schema))
+	for _, payment := range []string{"first card", "second card"} {
+		d := deliver(Order{Number: "1", Payment: payment, Cents: 500})
+		require.NoError(t, handle(t.Context(), d))
+		require.ErrorIs(t, handle(t.Context(), d), idem.ErrDuplicate)
+		assert.Equal(t, 1, s.number("SELECT count(*) FROM payments WHERE id = $1 AND status = $2", payment, statuses[payment]), payment)
+	}
+	assert.Len(t, bank, 2)
+}
+
+func TestTwoEqualPayoutsAreEachMadeOnce(t *testing.T) {
+	calls, bank, errLost := &idemstore.ClaimFirst{Store: newShop(t).Store}, provider{}, errors.New("the response is lost")
+	for _, want := range []error{errLost, nil} {
+		_, err := idemstore.Once(t.Context(), calls, idemstore.Claim{ID: idemstore.NewID("payout", "1")}, time.Hour, func(ctx context.Context) (bool, error) {
+			return true, payOut(ctx, func(_ context.Context, key string, _ int) error {
+				bank.charge(key, "paid")
+				return want
+			}, []int{500, 500})
+		})
+		require.ErrorIs(t, err, want)
+	}
+	assert.Len(t, bank, 2)
+}
+
+// failingCommit rolls back work that has succeeded.
+type failingCommit struct{ idemstore.Runner }
+
+var errCommit = errors.New("the commit has failed")
+
+func (r failingCommit) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
+	return r.Runner.Run(ctx, c, keep, func(ctx context.Context) ([]byte, error) {
+		_, err := work(ctx)
+		return nil, cmp.Or(err, errCommit)
+	})
+}
+
+func TestARefundIsWrittenOnceThoughItsFirstCommitFails(t *testing.T) {
+	s := newShop(t)
+	runner := s.InTx(pgx.TxOptions{})
+	_, err := refund(t.Context(), s.pool, failingCommit{runner}, "ann", "r1", 500)
+	require.ErrorIs(t, err, errCommit)
+	for range 2 {
+		number, err := refund(t.Context(), s.pool, runner, "ann", "r1", 500)
+		require.NoError(t, err)
+		assert.Equal(t, s.number("SELECT sum(number) FROM refunds"), number)
+	}
+	_, err = refund(t.Context(), s.pool, runner, "ann", "r1", 900)
+	require.ErrorIs(t, err, idemstore.ErrMismatch)
+	assert.Equal(t, 500, s.number("SELECT sum(cents) FROM refunds"))
+}
+
+func TestAWebhookAppliesEachEventOnce(t *testing.T) {
+	s := newShop(t)
+	runner := s.InTx(pgx.TxOptions{})
+	post := func(runner idemstore.Runner, event Event, invalid error) int {
+		w := httptest.NewRecorder()
+		webhook(s.pool, runner, func(*http.Request) (Event, error) { return event, invalid })(w, httptest.NewRequest(http.MethodPost, "/", nil))
+		return w.Code
+	}
+	event := Event{ID: "e1", Cents: 500}
+	assert.Equal(t, http.StatusBadRequest, post(runner, Event{ID: "e1", Cents: 1}, errors.New("the signature is wrong")))
+	assert.Equal(t, http.StatusBadRequest, post(runner, Event{Cents: 1}, nil))
+	assert.Equal(t, http.StatusServiceUnavailable, post(runner, Event{ID: "e2", Cents: -1}, nil), "the INSERT fails")
+	assert.Equal(t, http.StatusServiceUnavailable, post(failingCommit{runner}, event, nil))
+	assert.Zero(t, s.number("SELECT count(*) FROM refunds"))
+
+	_, err := runner.Run(t.Context(), idemstore.Claim{ID: idemstore.NewID("refund-webhook", "e1")}, time.Hour, func(context.Context) ([]byte, error) {
+		assert.Equal(t, http.StatusServiceUnavailable, post(runner, event, nil), "the running delivery may still fail")
+		return nil, errCommit
+	})
+	require.ErrorIs(t, err, errCommit)
+
+	assert.Equal(t, http.StatusOK, post(runner, event, nil))
+	assert.Equal(t, 1, s.number("WITH aged AS (UPDATE idem_claims SET expires_at = expires_at - interval '4 days' RETURNING 1) SELECT count(*) FROM aged"))
+	assert.Equal(t, http.StatusOK, post(runner, event, nil), "a duplicate after four days")
+	assert.Equal(t, http.StatusOK, post(runner, Event{ID: "e3", Cents: 500}, nil))
+	assert.Equal(t, 1000, s.number("SELECT sum(cents) FROM refunds"))
 }
 
 func TestACallUnderInTxInsideAHandlerIsWarnedOf(t *testing.T) {
@@ -148,4 +251,22 @@ func TestConcurrentDebitsAreAllCounted(t *testing.T) {
 		require.NoError(t, pool.QueryRow(t.Context(), "SELECT sum(balance) FROM accounts").Scan(&total))
 		return total
 	})
+}
+
+func TestADeclinedOrderStaysDeclinedAfterATopUp(t *testing.T) {
+	s := newShop(t)
+	events := s.Outbox("billing").Enqueuer(s.pool)
+	handle := idemstore.Inbox(s.InTx(pgx.TxOptions{}), "billing", func(ctx context.Context, d *Delivery) error {
+		if err := events.Enqueue(ctx, idemoutbox.Message{Topic: "received"}); err != nil {
+			return err
+		}
+		return debit(ctx, pgstore.DB(ctx, s.pool), d.Order)
+	})
+	d := deliver(Order{Number: "1", Account: "0", Cents: 1500})
+	assert.NoError(t, handle(t.Context(), d))
+	s.number("UPDATE accounts SET balance = 2000 WHERE id = '0' RETURNING balance")
+	assert.ErrorIs(t, handle(t.Context(), d), idem.ErrDuplicate)
+	assert.Equal(t, 2000, s.number("SELECT balance FROM accounts WHERE id = '0'"))
+	assert.Equal(t, 1, s.number("SELECT count(*) FROM declined"))
+	assert.Equal(t, 1, s.number("SELECT count(*) FROM idem_outbox"))
 }

@@ -2,6 +2,7 @@ package sqlstore_test
 
 import (
 	"context"
+	"crypto/rand"
 	"database/sql"
 
 	"entgo.io/ent/dialect"
@@ -16,8 +17,7 @@ import (
 )
 
 // library is one way to talk to a database: how a transaction is begun, and how a payment
-// is written in the one that the context has. GORM's is the least that works: examples/gorm also
-// keeps the handler from committing.
+// is written in the one that the context has. GORM's is for programs that don't use idemgorm.
 type library struct {
 	begin sqlstore.Begin
 	pay   func(ctx context.Context, amount int) error
@@ -52,20 +52,9 @@ var libraries = map[string]func(db *sql.DB) library{
 	"sqlx": func(db *sql.DB) library {
 		x := sqlx.NewDb(db, "pgx")
 		return library{
-			begin: func(ctx context.Context, work work) error {
-				tx, err := x.BeginTxx(ctx, nil)
-				if err != nil {
-					return err
-				}
-				defer tx.Rollback()
-				if err := work(context.WithValue(ctx, libraryKey{}, tx), tx); err != nil {
-					return err
-				}
-				return tx.Commit()
-			},
+			begin: beginSQLX(x),
 			pay: func(ctx context.Context, amount int) error {
-				_, err := sqlx.NamedExecContext(ctx, ctx.Value(libraryKey{}).(sqlx.ExtContext),
-					"INSERT INTO payments (amount) VALUES (:amount)", map[string]any{"amount": amount})
+				_, err := sqlx.NamedExecContext(ctx, sqlxDB(ctx, x), "INSERT INTO payments (amount) VALUES (:amount)", map[string]any{"amount": amount})
 				return err
 			},
 		}
@@ -77,17 +66,13 @@ var libraries = map[string]func(db *sql.DB) library{
 	"bun": func(db *sql.DB) library {
 		b := bun.NewDB(db, pgdialect.New())
 		return library{
-			begin: func(ctx context.Context, work work) error {
-				return b.RunInTx(ctx, nil, func(ctx context.Context, tx bun.Tx) error {
-					return work(context.WithValue(ctx, libraryKey{}, tx), tx.Tx)
-				})
-			},
+			begin: beginBun(b),
 			pay: func(ctx context.Context, amount int) error {
 				type payment struct {
 					ID     int `bun:",pk,autoincrement"`
 					Amount int
 				}
-				tx, err := ctx.Value(libraryKey{}).(bun.IDB).BeginTx(ctx, nil) // a savepoint
+				tx, err := bunDB(ctx, b).BeginTx(ctx, nil) // a savepoint
 				if err != nil {
 					return err
 				}
@@ -137,6 +122,68 @@ var libraries = map[string]func(db *sql.DB) library{
 			},
 		}
 	},
+}
+
+// The functions from here to bunDB are printed in docs/transaction.md.
+
+func withTx(ctx context.Context, db *sql.DB, fn func(*sql.Tx) error) error {
+	tx, ok := sqlstore.TxFrom(ctx, db)
+	if !ok {
+		return withOwnTx(ctx, db, fn) // your helper as it was
+	}
+	savepoint := "SAVEPOINT s" + rand.Text()
+	if _, err := tx.ExecContext(ctx, savepoint); err != nil {
+		return err
+	}
+	err := fn(tx)
+	if err != nil {
+		if _, err := tx.ExecContext(ctx, "ROLLBACK TO "+savepoint); err != nil {
+			_ = tx.Rollback() // nothing may commit
+		}
+	}
+	return err
+}
+
+type dbKey struct{ db *sql.DB }
+
+func beginSQLX(db *sqlx.DB) sqlstore.Begin {
+	return func(ctx context.Context, work func(context.Context, sqlstore.Tx) error) error {
+		tx, err := db.BeginTxx(ctx, nil)
+		if err != nil {
+			return err
+		}
+		defer tx.Rollback()
+		if err := work(context.WithValue(ctx, dbKey{db.DB}, tx), tx); err != nil {
+			return err
+		}
+		return tx.Commit()
+	}
+}
+
+func sqlxDB(ctx context.Context, db *sqlx.DB) sqlx.ExtContext {
+	if tx, ok := ctx.Value(dbKey{db.DB}).(*sqlx.Tx); ok {
+		return tx
+	}
+	return db
+}
+
+func beginBun(db *bun.DB) sqlstore.Begin {
+	return func(ctx context.Context, work func(context.Context, sqlstore.Tx) error) error {
+		return db.RunInTx(ctx, nil, func(ctx context.Context, tx bun.Tx) error {
+			return work(context.WithValue(ctx, dbKey{db.DB}, tx), tx.Tx)
+		})
+	}
+}
+
+func bunDB(ctx context.Context, db *bun.DB) bun.IDB {
+	if tx, ok := ctx.Value(dbKey{db.DB}).(bun.Tx); ok {
+		return tx
+	}
+	return db
+}
+
+func withOwnTx(ctx context.Context, db *sql.DB, fn func(*sql.Tx) error) error {
+	return plain(db)(ctx, func(_ context.Context, tx sqlstore.Tx) error { return fn(tx.(*sql.Tx)) })
 }
 
 func ofGORM(db *sql.DB, config *gorm.Config) library {
