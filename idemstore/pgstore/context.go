@@ -2,8 +2,6 @@ package pgstore
 
 import (
 	"context"
-	"fmt"
-	"runtime"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -28,13 +26,24 @@ type DBTX interface {
 // DB returns the transaction on pool that ctx belongs to. Elsewhere, and after the commit,
 // it returns pool. Call it for each use, with the context of the work: then the same code
 // takes part in the transaction of whatever calls it.
+//
+// Unlike a pool, the transaction is one connection, and its Begin is a savepoint:
+//
+//   - Two calls at once, from goroutines, fail the work, even if it ignores their errors.
+//   - A call fails while rows or the results of a batch are open.
+//   - The work fails if it uses a savepoint after an older one has ended, or commits one whose write
+//     another's rollback has undone.
+//   - The store warns if the work alternates between savepoints, updates in one after an UPDATE beside
+//     it, leaves one open, or rolls back a write that was made beside it. A SELECT counts as a read.
+//
+// Calls through the Conn or the LargeObjects of the transaction are not checked.
 func DB(ctx context.Context, pool *pgxpool.Pool) DBTX {
 	if t := transactionOn(ctx, pool); t != nil {
 		return t.managed
 	}
 	if t := transactionOn(ctx, nil); t != nil {
 		t.store.warnOnce(ctx, "pgstore: DB was asked for another pool than that of the transaction; "+
-			"what is written there is committed alone", "caller", caller(1))
+			"what is written there is committed alone", "caller", callers().String())
 	}
 	return pool
 }
@@ -102,19 +111,6 @@ func (t *transaction) after(fns ...func(context.Context)) {
 	t.afterCommit = append(t.afterCommit, fns...)
 }
 
-func (t *transaction) countHooks() int {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return len(t.afterCommit)
-}
-
-// keepHooks drops all but the first n.
-func (t *transaction) keepHooks(n int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.afterCommit = t.afterCommit[:min(n, len(t.afterCommit))]
-}
-
 // markCommitted records that the transaction was committed, and returns what has waited for that.
 func (t *transaction) markCommitted() []func(context.Context) {
 	t.mu.Lock()
@@ -135,20 +131,10 @@ func (t *transaction) committed(ctx context.Context) {
 		sqlcommon.Warn(ctx, t.store.logger, "pgstore: work has succeeded without using its transaction; "+
 			"what it writes through the pool, and not through pgstore.DB, is committed alone", "InTx", t.runner.callSite)
 	}
+	for _, w := range t.finalWarnings() {
+		t.store.warnOnce(ctx, w.text, "caller", w.site.String())
+	}
 	for _, fn := range waiting {
 		fn(context.WithoutCancel(ctx))
 	}
-}
-
-// warnOnce logs a warning once for each call site, which is the value of the attribute key.
-func (s *Store) warnOnce(ctx context.Context, msg, key, site string) {
-	if _, known := s.warnedSites.LoadOrStore(site, nil); !known {
-		sqlcommon.Warn(ctx, s.logger, msg, key, site)
-	}
-}
-
-// caller returns the file and line of the call that is so many calls above the caller's own.
-func caller(above int) string {
-	_, file, line, _ := runtime.Caller(above + 1)
-	return fmt.Sprintf("%s:%d", file, line)
 }

@@ -1,6 +1,7 @@
 package pgstore
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -26,9 +27,10 @@ import (
 // This is the inbox pattern, for a transaction of your own. ctx doesn't know of tx, so [DB] and
 // [AfterCommit] are outside of it: DB returns the pool, whose writes commit alone, and AfterCommit
 // calls its function at once. For code that uses them, take [idemstore.Inbox] with [Store.InTx]. It
-// has the same IDs and window, so a service can switch.
+// has the same IDs and window, so a service can switch. Inside the inbox's handler, First for the same
+// consumer and message returns an error.
 func (s *Store) First(ctx context.Context, tx pgx.Tx, consumer string, id idem.Identity) (bool, error) {
-	if err := s.checkWindow(); err != nil {
+	if err := cmp.Or(s.checkWindow(), s.checkNotEnclosed(ctx, tx, consumer, id)); err != nil {
 		return false, err
 	}
 	if id.ID == "" {
@@ -51,7 +53,7 @@ func (s *Store) First(ctx context.Context, tx pgx.Tx, consumer string, id idem.I
 // Transactions with overlapping batches wait for one another. They don't deadlock if each calls
 // FirstBatch once, before its other writes.
 func (s *Store) FirstBatch(ctx context.Context, tx pgx.Tx, consumer string, ids []idem.Identity) ([]bool, error) {
-	if err := s.checkWindow(); err != nil {
+	if err := cmp.Or(s.checkWindow(), s.checkNotEnclosed(ctx, tx, consumer, ids...)); err != nil {
 		return nil, err
 	}
 	first, err := sqlcommon.FirstBatch(consumer, ids, func(claims []idemstore.ID) ([]idemstore.ID, error) {

@@ -2,7 +2,6 @@ package pgstore
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -28,12 +27,12 @@ import (
 //
 // A Run inside the work of another one on the same pool claims in the same transaction,
 // under a savepoint. If the outer work fails, it runs again: for a call to a provider, use
-// [idemstore.ClaimFirst].
+// [idemstore.ClaimFirst]. With the ID of the work around it, the inner Run returns an error.
 //
 // The claim takes no more round trips than the transaction alone. The work uses one connection for
 // as long as it runs, and duplicates that wait use none.
 func (s *Store) InTx(opts pgx.TxOptions, more ...TxOption) idemstore.Runner {
-	r := &inTx{Store: s, opts: opts, callSite: caller(1)}
+	r := &inTx{Store: s, opts: opts, callSite: callers().String()}
 	for _, opt := range more {
 		opt(r)
 	}
@@ -90,10 +89,13 @@ func (r *inTx) run(ctx context.Context, c idemstore.Claim, keep time.Duration, b
 	if err != nil {
 		return nil, fmt.Errorf("pgstore: no connection: %w", err)
 	}
-	t := &transaction{store: r.Store, runner: r, claim: c, outer: innermost(ctx), conn: conn, pg: conn.Conn().PgConn()}
+	t := &transaction{
+		store: r.Store, runner: r, claim: c, batch: batch, claimFirst: claimFirstOf(ctx), outer: innermost(ctx),
+		conn: conn, pg: conn.Conn().PgConn(), session: new(session),
+	}
 	defer func() { _, _, _ = t.rollback(ctx) }() // after a panic
 	var result []byte
-	if err = t.begin(ctx, keep, batch); err == nil {
+	if err = t.begin(ctx, keep); err == nil {
 		result, err = work(t.startWork(ctx))
 	}
 	if err == nil {
@@ -104,66 +106,4 @@ func (r *inTx) run(ctx context.Context, c idemstore.Claim, keep time.Duration, b
 	}
 	t.committed(ctx)
 	return nil, nil
-}
-
-// runInside does the work in the transaction that ctx is in already, under a savepoint.
-func (r *inTx) runInside(ctx context.Context, outer *transaction, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
-	t := &transaction{store: r.Store, runner: r, claim: c, outer: outer, isSavepoint: true, pg: outer.pg}
-	err := t.runInSavepoint(ctx, keep, work)
-	if err == nil {
-		outer.after(t.markCommitted()...)
-		if !t.used {
-			r.warnOnce(ctx, "pgstore: work inside a transaction has succeeded without using it, and runs again if that is rolled back; "+
-				"for a call to a provider, use idemstore.ClaimFirst", "InTx", r.callSite)
-		}
-		return nil, nil
-	}
-	if errors.Is(err, idemstore.ErrRunning) {
-		ctx, cancel := context.WithTimeout(ctx, time.Duration(r.timeout))
-		defer cancel()
-		if rec, found, _ := scanRecord(c.ID, outer.managed.QueryRow(ctx, r.sql.lookup, c.ID[:])); found {
-			return rec.Answer(c)
-		}
-	}
-	return nil, t.setup.AddTo(err)
-}
-
-// runInSavepoint claims, does the work, and releases the savepoint or rolls it back.
-func (t *transaction) runInSavepoint(ctx context.Context, keep time.Duration, work func(context.Context) ([]byte, error)) error {
-	s := t.store
-	var savepoint pgx.Tx
-	err := s.detached(ctx, func(ctx context.Context) (err error) {
-		savepoint, err = t.outer.managed.Begin(ctx)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	t.managed = &managedTx{Tx: savepoint, owner: t}
-	defer func() {
-		t.advance(phaseEnding)
-		_ = s.detached(ctx, savepoint.Rollback) // if it fails, so does the outer commit
-	}()
-	if t.claims() {
-		err := s.timeout.Do(ctx, func(ctx context.Context) error {
-			return t.scanClaim(savepoint.QueryRow(ctx, s.sql.begin, t.beginArgs(keep)...))
-		})
-		if err != nil {
-			return err
-		}
-	}
-	result, err := work(t.startWork(ctx))
-	if err != nil {
-		return err
-	}
-	t.advance(phaseEnding)
-	return s.detached(ctx, func(ctx context.Context) error {
-		if t.claims() {
-			sql, args := t.finish(result)
-			if _, err := savepoint.Exec(ctx, sql, args...); err != nil {
-				return err
-			}
-		}
-		return savepoint.Commit(ctx)
-	})
 }

@@ -2,13 +2,10 @@ package pgstore
 
 import (
 	"context"
-	"errors"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
-
-var errNotYours = errors.New("pgstore: the transaction ends when the work returns: nil commits it, an error rolls it back")
 
 // managedTx is a transaction as the work has it. Its calls return pgx.ErrTxClosed after the
 // work has returned. Without that, a goroutine that the work has left behind could write
@@ -16,7 +13,8 @@ var errNotYours = errors.New("pgstore: the transaction ends when the work return
 type managedTx struct {
 	pgx.Tx
 	owner       *transaction
-	savepoint   bool // begun by the work, which may end it
+	scope       *scope
+	savepoint   bool // its holder has begun it, and may end it
 	hooksBefore int  // how many hooks of AfterCommit are older than the savepoint
 }
 
@@ -27,93 +25,133 @@ var closedTx = func() pgx.Tx {
 	return pgx.FailedBatchResults(&b, pgx.ErrTxClosed).Tx()
 }()
 
-// enter begins a call of the work's and returns what it is made on. Each enter needs a
-// leave.
-func (tx *managedTx) enter() pgx.Tx {
-	t := tx.owner
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.activeCalls++
-	if t.phase != phaseWorking || t.pg.TxStatus() == statusIdle { // idle: the work has ended it by itself
-		return closedTx
-	}
-	t.used = true
-	return tx.Tx
-}
-
-// leave ends a call that has returned err. If the context ended before the statement was
-// sent, the server doesn't know that it is missing, and would commit the rest.
-func (tx *managedTx) leave(ctx context.Context, err error) {
-	t := tx.owner
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.activeCalls--
-	if err != nil && ctx.Err() != nil && !errors.Is(err, pgx.ErrTxClosed) {
-		t.callCanceled.Store(true)
-	}
-}
-
-// Commit commits a savepoint. The transaction isn't the work's to commit.
-func (tx *managedTx) Commit(ctx context.Context) error { return tx.end(ctx, pgx.Tx.Commit) }
-
-// Rollback is like Commit. It drops the hooks that were added in the savepoint.
-func (tx *managedTx) Rollback(ctx context.Context) error {
-	err := tx.end(ctx, pgx.Tx.Rollback)
-	if err == nil {
-		tx.owner.keepHooks(tx.hooksBefore)
-	}
-	return err
-}
-
-func (tx *managedTx) end(ctx context.Context, how func(pgx.Tx, context.Context) error) (err error) {
-	if !tx.savepoint {
-		return errNotYours
-	}
-	defer func() { tx.leave(ctx, err) }()
-	return how(tx.enter(), ctx)
-}
+// isEnded reports whether tx has had its Commit or Rollback. It needs the session's lock.
+func (tx *managedTx) isEnded() bool { return tx.savepoint && tx.scope.ended }
 
 // Begin begins a savepoint.
-func (tx *managedTx) Begin(ctx context.Context) (_ pgx.Tx, err error) {
-	defer func() { tx.leave(ctx, err) }()
-	inner, err := tx.enter().Begin(ctx)
+func (tx *managedTx) Begin(ctx context.Context) (pgx.Tx, error) {
+	savepoint, err := tx.begin(ctx, false)
 	if err != nil {
 		return nil, err
 	}
-	return &managedTx{Tx: inner, owner: tx.owner, savepoint: true, hooksBefore: tx.owner.countHooks()}, nil
+	return savepoint, nil
+}
+
+func (tx *managedTx) begin(ctx context.Context, forRun bool) (_ *managedTx, err error) {
+	if err := tx.enter(ctx); err != nil {
+		return nil, err
+	}
+	defer func() { tx.leave(ctx, err, turnFree) }()
+	inner, err := tx.Tx.Begin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	t, sp := tx.owner, &scope{parent: tx.scope, isRun: forRun, site: callers()}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.push(sp)
+	return &managedTx{Tx: inner, owner: t, scope: sp, savepoint: true, hooksBefore: len(t.afterCommit)}, nil
+}
+
+// Commit commits a savepoint. The transaction isn't the work's to commit.
+func (tx *managedTx) Commit(ctx context.Context) error { return tx.end(ctx, false) }
+
+// Rollback is like Commit. It drops the hooks that were added in the savepoint.
+func (tx *managedTx) Rollback(ctx context.Context) error { return tx.end(ctx, true) }
+
+func (tx *managedTx) end(ctx context.Context, rollBack bool) (err error) {
+	if !tx.savepoint {
+		return errNotYours
+	}
+	if _, err := tx.takeTurn(); err != nil {
+		return err
+	}
+	defer func() { tx.leave(ctx, err, turnFree) }()
+	if rollBack {
+		err = tx.Tx.Rollback(ctx)
+	} else {
+		err = tx.Tx.Commit(ctx)
+	}
+	t := tx.owner
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.pop(tx.scope, rollBack)
+	if err != nil {
+		return err
+	}
+	if rollBack {
+		t.afterCommit = t.afterCommit[:min(tx.hooksBefore, len(t.afterCommit))]
+	}
+	return t.misuse
 }
 
 // Exec is that of pgx.Tx, as are the methods below.
-func (tx *managedTx) Exec(ctx context.Context, sql string, args ...any) (_ pgconn.CommandTag, err error) {
-	defer func() { tx.leave(ctx, err) }()
-	return tx.enter().Exec(ctx, sql, args...)
+func (tx *managedTx) Exec(ctx context.Context, sql string, args ...any) (tag pgconn.CommandTag, err error) {
+	if err := tx.enter(ctx); err != nil {
+		return tag, err
+	}
+	defer func() { tx.leave(ctx, err, turnFree) }()
+	tag, err = tx.Tx.Exec(ctx, sql, args...)
+	tx.did(ctx, effectOf(tag))
+	return tag, err
 }
 
-func (tx *managedTx) Query(ctx context.Context, sql string, args ...any) (_ pgx.Rows, err error) {
-	defer func() { tx.leave(ctx, err) }()
-	return tx.enter().Query(ctx, sql, args...)
-}
-
-func (tx *managedTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, src pgx.CopyFromSource) (_ int64, err error) {
-	defer func() { tx.leave(ctx, err) }()
-	return tx.enter().CopyFrom(ctx, table, columns, src)
+func (tx *managedTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, src pgx.CopyFromSource) (n int64, err error) {
+	if err := tx.enter(ctx); err != nil {
+		return 0, err
+	}
+	defer func() { tx.leave(ctx, err, turnFree) }()
+	if n, err = tx.Tx.CopyFrom(ctx, table, columns, src); n > 0 {
+		tx.did(ctx, effectWrite)
+	}
+	return n, err
 }
 
 func (tx *managedTx) Prepare(ctx context.Context, name, sql string) (_ *pgconn.StatementDescription, err error) {
-	defer func() { tx.leave(ctx, err) }()
-	return tx.enter().Prepare(ctx, name, sql)
+	if err := tx.enter(ctx); err != nil {
+		return nil, err
+	}
+	defer func() { tx.leave(ctx, err, turnFree) }()
+	return tx.Tx.Prepare(ctx, name, sql)
+}
+
+func (tx *managedTx) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+	if err := tx.enter(ctx); err != nil {
+		return pgx.FailedBatchResults(new(pgx.Batch), err).Query()
+	}
+	return tx.query(ctx, sql, args)
 }
 
 // QueryRow and SendBatch don't return their errors, so that of the context counts.
 func (tx *managedTx) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	defer func() { tx.leave(ctx, ctx.Err()) }()
-	return tx.enter().QueryRow(ctx, sql, args...)
+	if err := tx.enter(ctx); err != nil {
+		return pgx.FailedBatchResults(new(pgx.Batch), err).QueryRow()
+	}
+	rows, _ := tx.query(ctx, sql, args)
+	tx.owner.noteCanceled(ctx, ctx.Err())
+	return (*managedRow)(rows)
 }
 
-// SendBatch is like QueryRow.
+// query passes the turn on to the rows.
+func (tx *managedTx) query(ctx context.Context, sql string, args []any) (*managedRows, error) {
+	inner, err := tx.Tx.Query(ctx, sql, args...)
+	rows := &managedRows{Rows: inner, tx: tx, ctx: ctx}
+	tx.leave(ctx, err, turnRows)
+	if err != nil || !tx.owner.pg.IsBusy() { // the query has failed, and the work need not close it
+		rows.Close()
+	}
+	return rows, err
+}
+
 func (tx *managedTx) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults {
-	defer func() { tx.leave(ctx, ctx.Err()) }()
-	return tx.enter().SendBatch(ctx, b)
+	if err := tx.enter(ctx); err != nil {
+		return pgx.FailedBatchResults(b, err)
+	}
+	results := &managedBatch{BatchResults: tx.Tx.SendBatch(ctx, b), owner: tx.owner}
+	tx.did(ctx, effectOfBatch(b))
+	tx.leave(ctx, ctx.Err(), turnRows)
+	results.closeIfOver()
+	return results
 }
 
 // LargeObjects hands out the connection itself, like Conn.
@@ -124,7 +162,13 @@ func (tx *managedTx) Conn() *pgx.Conn { return tx.expose().Conn() }
 
 // expose notes that the work may keep the connection: nobody else gets it afterwards.
 func (tx *managedTx) expose() pgx.Tx {
-	defer tx.leave(context.Background(), nil)
-	tx.owner.connShared.Store(true)
-	return tx.enter()
+	t := tx.owner
+	t.connShared.Store(true)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.isWorking() || t.turn == turnFree && t.pg.TxStatus() == statusIdle {
+		return closedTx
+	}
+	t.used = true
+	return tx.Tx
 }

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -41,6 +39,8 @@ type transaction struct {
 	store       *Store
 	runner      *inTx
 	claim       idemstore.Claim
+	batch       *batchClaims  // nil, or more claims
+	claimFirst  any           // the work under a ClaimFirst that the outermost transaction on the connection began in
 	outer       *transaction  // what the context of Run belonged to
 	isSavepoint bool          // of outer
 	conn        *pgxpool.Conn // nil for a savepoint, and after the connection was released
@@ -50,12 +50,8 @@ type transaction struct {
 	managed     *managedTx
 	setup       sqlcommon.SetupFault
 
-	callCanceled atomic.Bool // a statement of the work may be missing, since its context had ended
-	connShared   atomic.Bool // the work may still use the connection, so the pool must not get it
-
-	mu          sync.Mutex // protects what follows; not held during a call
+	*session    // its lock protects what follows
 	phase       phase
-	activeCalls int  // calls of the work that are under way
 	used        bool // the work has made a call
 	afterCommit []func(context.Context)
 }
@@ -65,7 +61,12 @@ func (t *transaction) advance(p phase) (inUse bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.phase = max(t.phase, p)
-	return t.activeCalls > 0
+	return t.turn != turnFree
+}
+
+// isWorking reports whether the work, and all work around it on the connection, is running. It needs the lock.
+func (t *transaction) isWorking() bool {
+	return t.phase == phaseWorking && (!t.isSavepoint || t.outer.isWorking())
 }
 
 func (t *transaction) reached(p phase) bool {
@@ -78,7 +79,8 @@ func (t *transaction) reached(p phase) bool {
 func (t *transaction) claims() bool { return t.claim.ID != idemstore.ID{} }
 
 // begin sends BEGIN, the claims and the work's first reads.
-func (t *transaction) begin(ctx context.Context, keep time.Duration, batch *batchClaims) error {
+func (t *transaction) begin(ctx context.Context, keep time.Duration) error {
+	batch := t.batch
 	var b pgx.Batch
 	var refused error
 	b.BeginTx(t.runner.opts)
@@ -96,7 +98,7 @@ func (t *transaction) begin(ctx context.Context, keep time.Duration, batch *batc
 	}
 	err := t.store.timeout.Do(ctx, func(ctx context.Context) error {
 		results := t.conn.SendBatch(ctx, &b)
-		t.managed = &managedTx{owner: t, Tx: results.Tx()}
+		t.managed = &managedTx{owner: t, Tx: results.Tx(), scope: newRootScope()}
 		err := t.store.wrapError("begin", results.Close())
 		if err = cmp.Or(refused, err); err != nil || batch == nil {
 			return err
@@ -135,7 +137,9 @@ func (t *transaction) scanClaim(row pgx.Row) error {
 // commit writes the result and commits.
 func (t *transaction) commit(ctx context.Context, result []byte) error {
 	inUse := t.advance(phaseEnding)
-	switch {
+	switch misuse := t.failure(); {
+	case misuse != nil:
+		return misuse
 	case inUse, t.pg.IsBusy():
 		return errInUse
 	case t.pg.TxStatus() == statusIdle:
@@ -165,6 +169,7 @@ func (t *transaction) send(ctx context.Context, b *pgx.Batch) error {
 // resolveFailure ends a transaction that has failed with cause. The claim tells what became of it.
 func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemstore.Record, error) {
 	workBegan := t.reached(phaseWorking)
+	cause, misused := t.explain(cause)
 	failure := sqlcommon.Failure{Claim: t.claim, Cause: t.setup.AddTo(cause)}
 	rec, found, connErr := t.rollback(ctx)
 	failure.Cause = sqlcommon.DiscardReadOnly(ctx, t.store, failure.Cause)
@@ -176,7 +181,7 @@ func (t *transaction) resolveFailure(ctx context.Context, cause error) (*idemsto
 	}
 	// A connection that still works has reported the outcome of its COMMIT.
 	failure.CommitSent = t.reached(phaseCommitSent) && (found || t.connLost && !sqlcommon.IsCommitRefused(cause))
-	failure.Unavailable = workBegan && sqlcommon.IsUnavailable(cause, t.connLost)
+	failure.Unavailable = workBegan && !misused && sqlcommon.IsUnavailable(cause, t.connLost)
 	before, err := failure.Resolve(ctx)
 	if before == nil && err == nil {
 		t.committed(ctx)

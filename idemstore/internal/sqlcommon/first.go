@@ -69,6 +69,12 @@ func NewBatch(consumer string, messages []idem.Identity) *Batch {
 // the same order, so that overlapping batches don't deadlock.
 func (b *Batch) Chunks() iter.Seq[[]idemstore.ID] { return slices.Chunk(b.ids, batchSize) }
 
+// IsNew reports whether the batch has written the claim of that ID.
+func (b *Batch) IsNew(id idemstore.ID) bool {
+	i, ok := b.position[id]
+	return ok && b.First[i]
+}
+
 // MarkNew records that a statement has written the claims of these IDs.
 func (b *Batch) MarkNew(written []idemstore.ID) error {
 	for _, id := range written {
