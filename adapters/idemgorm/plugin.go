@@ -37,6 +37,9 @@ func (Plugin) Name() string { return "idem" }
 
 // Initialize implements [gorm.Plugin].
 func (Plugin) Initialize(orm *gorm.DB) error {
+	if sqlrun.Find == nil {
+		return errors.New("idemgorm: this version of sqlstore is older than the plugin; upgrade it")
+	}
 	if hasResolver(orm) {
 		return errResolver
 	}
