@@ -16,6 +16,7 @@ import (
 	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/batch"
 	"github.com/idem-go/idem/internal/ctxjoin"
+	"github.com/idem-go/idem/internal/inboxrun"
 	"github.com/idem-go/idem/internal/logging"
 	"github.com/idem-go/idem/internal/overtime"
 	"github.com/idem-go/idem/internal/semaphore"
@@ -160,7 +161,7 @@ func (o *outage) pause(results []error) time.Duration {
 // isSuccess is false for a duplicate, which says nothing about the handler's dependencies.
 func isSuccess(result error) bool {
 	outcome := outcomeOf(result)
-	return outcome == Postpone || outcome == Ack && !errors.Is(result, ErrDuplicate)
+	return outcome == Postpone || outcome == Ack && !isDuplicate(result)
 }
 
 // receive returns only when no call has the message, since that frees its claim and its group.
@@ -336,6 +337,7 @@ func (c *batchCalls[D]) call(members []*member[D]) (ended, err error) {
 		return slices.ContainsFunc(deliveries, D.Lost) || slices.ContainsFunc(contexts, overtime.IsOver)
 	})
 	defer cancel()
+	ctx, inboxes := inboxrun.BeginBatch(ctx)
 	returned := make(chan error)
 	go func() {
 		err := errAbandoned
@@ -347,7 +349,36 @@ func (c *batchCalls[D]) call(members []*member[D]) (ended, err error) {
 	if hasEnded(ctx) {
 		ended = cmp.Or(context.Cause(ctx), context.DeadlineExceeded)
 	}
+	warnOfFailuresAfterInboxes(inboxes, members, err)
 	return ended, err
+}
+
+// warnOfFailuresAfterInboxes is for a batch's handler that calls an inbox for each message. An error
+// of the whole call counts only if all messages have passed their inbox. Otherwise it is probably
+// that of the message at which the handler's loop has stopped.
+func warnOfFailuresAfterInboxes[D Delivery](inboxes *inboxrun.Run, members []*member[D], err error) {
+	passes := inboxes.Passes()
+	if err == nil || len(passes) == 0 {
+		return
+	}
+	results, isEach := err.(BatchErrors) //nolint:errorlint // as in resultsOf
+	if !isEach || len(results) != len(members) {
+		if len(passes) < len(members) {
+			return
+		}
+		results = slices.Repeat(BatchErrors{err}, len(members))
+	}
+	for i, m := range members {
+		run := inboxrun.From(m.ctx)
+		if run == nil || outcomeOf(results[i]) == Ack {
+			continue
+		}
+		for _, pass := range passes {
+			if pass.Message == run.Message {
+				inboxes.WarnOfFailure(pass, results[i])
+			}
+		}
+	}
 }
 
 // hasEnded doesn't wait for the timer of ctx, which a driver's own deadline may be ahead of.

@@ -6,6 +6,8 @@ import (
 	"io"
 	"sync/atomic"
 	"time"
+
+	"github.com/idem-go/idem/internal/outcome"
 )
 
 // Delivery is one arrival of a message, as an adapter wraps it.
@@ -96,19 +98,17 @@ func (e *outcomeError) Outcome() Outcome { return e.outcome }
 
 // outcomeOf returns what a handler's error means: Unsettled is a failure, to be
 // tried again.
-func outcomeOf(err error) Outcome {
-	if err == nil {
-		return Ack
-	}
-	if with := (*outcomeError)(nil); errors.As(err, &with) {
-		return with.outcome
-	}
-	return Unsettled
-}
+func outcomeOf(err error) Outcome { return outcome.Of[Outcome](err) }
+
+func isDuplicate(err error) bool { return outcome.IsDuplicate[Outcome](err) }
 
 // ErrDuplicate is what a handler returns when it finds that the message was handled before, as an
 // inbox does. It may be wrapped. Its outcome is [Ack], and the delivery is reported as [Skipped].
-var ErrDuplicate = WithOutcome(errors.New("idem: the message was handled before"), Ack)
+//
+// A list of errors, such as errors.Join makes, is a duplicate only if all its parts are. Otherwise
+// the other parts decide. An error with several %w is a duplicate unless another part is
+// [Transient], or has an outcome other than Ack.
+var ErrDuplicate = WithOutcome(outcome.ErrDuplicate, Ack)
 
 // Transient marks err as an outage of something that the handler depends on, and so as no fault
 // of the message. The run is retried with a growing backoff, but counts neither towards
@@ -134,6 +134,8 @@ type transientError struct {
 }
 
 func (e *transientError) Unwrap() error { return e.error }
+
+func (*transientError) Is(target error) bool { return target == outcome.ErrTransient }
 
 // AutoAck is the [Delivery] of a source that acks on receipt, or has no acks: RabbitMQ with
 // autoAck, core NATS, MQTT without manual acks, a Go channel. A [Receiver] gives its messages

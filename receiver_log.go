@@ -12,6 +12,7 @@ import (
 
 	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/grouporder"
+	"github.com/idem-go/idem/internal/inboxrun"
 	"github.com/idem-go/idem/internal/logging"
 )
 
@@ -23,6 +24,8 @@ type logLimits struct {
 	missingID, unreachableAttempts atomic.Bool // once
 
 	failure, transient, failing, slow, lost, overtaken, arrivedAcked, redelivered, brokerError backoff.Throttle
+
+	inboxes inboxrun.Limits
 }
 
 // throttled returns level once in each logInterval, and otherwise Debug.
@@ -59,6 +62,11 @@ func (l *reporter) failure(text string, r *run, f *failureRecord) {
 
 // runEnded logs what was amiss with a run, whatever its result.
 func (l *reporter) runEnded(r *run, s situation) {
+	if r.outcome != Ack {
+		for _, pass := range r.inboxes.Passes() {
+			r.inboxes.WarnOfFailure(pass, r.err)
+		}
+	}
 	if r.took > slowRun {
 		l.log(throttled(&l.limits.slow, slog.LevelWarn), "idem: a handler ran for over a minute", slog.Duration("duration", r.took))
 	}

@@ -2,10 +2,10 @@ package idem
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/idem-go/idem/internal/extension"
+	"github.com/idem-go/idem/internal/inboxrun"
 	"github.com/idem-go/idem/internal/revocable"
 )
 
@@ -40,8 +40,9 @@ type run struct {
 	number    int       // within the delivery, from 1
 	started   time.Time // zero if the handler wasn't called
 	took      time.Duration
-	revoked   bool // the message went to another consumer meanwhile
-	abandoned bool // the goroutine has ended in it
+	revoked   bool          // the message went to another consumer meanwhile
+	abandoned bool          // the goroutine has ended in it
+	inboxes   *inboxrun.Run // may be nil
 
 	err       error
 	outcome   Outcome // what err asks for; Unsettled for a plain error
@@ -227,6 +228,7 @@ func (t *task[D]) callHandler() (err error) {
 	if t.failures.runs > 0 {
 		ctx = context.WithValue(ctx, retryKey{}, t.failures.batching)
 	}
+	ctx, t.run.inboxes = inboxrun.Begin(ctx, inboxrun.Message(t.id), t.r.Logger, &t.r.logged.inboxes)
 	t.extension.BeginRun(t.run.started)
 	t.r.monitor().startRun(&t.activity, t.run.started)
 	defer func() {
@@ -270,7 +272,7 @@ func (r *run) classify(err error, report *reporter) {
 	defer report.recover("the handler's error", &r.err)
 	r.outcome = outcomeOf(err)
 	if err != nil {
-		r.duplicate, r.transient = errors.Is(err, ErrDuplicate), IsTransient(err)
+		r.duplicate, r.transient = isDuplicate(err), IsTransient(err)
 		r.batching = batchingOf(err)
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/outcome"
 )
 
 // handlerTimeout ends a handler that waits for a lock or a connection of its own transaction.
@@ -78,7 +79,7 @@ func TestHandler[D idem.Delivery](t testing.TB, runner idemstore.Runner, handle 
 		t.Errorf("the message was handled, but the count is still %d; it must count what the handler writes", before)
 	}
 
-	if err := deliver(runner); !errors.Is(err, idem.ErrDuplicate) {
+	if err := deliver(runner); !outcome.IsDuplicate[idem.Outcome](err) {
 		t.Errorf("the duplicate returned %v; want it to be skipped", err)
 	}
 	if more := count() - before - handled; more != 0 {
@@ -91,8 +92,7 @@ func failureOf(err error) error {
 	if each, ok := err.(idem.BatchErrors); ok && len(each) == 1 { //nolint:errorlint // wrapped ones fail their batch
 		err = each[0]
 	}
-	var chosen interface{ Outcome() idem.Outcome }
-	if errors.As(err, &chosen) && chosen.Outcome() == idem.Ack {
+	if outcome.Of[idem.Outcome](err) == idem.Ack {
 		return nil
 	}
 	return err

@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/outcome"
 	"go.opentelemetry.io/otel/attribute"
 	semconv "go.opentelemetry.io/otel/semconv/v1.39.0"
 )
@@ -39,7 +40,9 @@ var wrapperTypes = []reflect.Type{
 func errorType(err error) attribute.KeyValue {
 	for slices.Contains(wrapperTypes, reflect.TypeOf(err)) {
 		if joined, ok := err.(interface{ Unwrap() []error }); ok && len(joined.Unwrap()) > 0 {
-			err = joined.Unwrap()[0]
+			parts := joined.Unwrap()
+			isFailure := func(part error) bool { return !outcome.IsDuplicate[idem.Outcome](part) }
+			err = parts[max(slices.IndexFunc(parts, isFailure), 0)]
 		} else {
 			err = errors.Unwrap(err)
 		}

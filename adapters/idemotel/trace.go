@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/outcome"
 	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/codes"
 	semconv "go.opentelemetry.io/otel/semconv/v1.39.0"
@@ -116,9 +117,6 @@ func end(span trace.Span, err error, panicked any) {
 
 // hasFailed is false for a message that is postponed or acked, as [idem.ErrDuplicate] is.
 func hasFailed(err error) bool {
-	if err == nil {
-		return false
-	}
-	var with interface{ Outcome() idem.Outcome }
-	return !errors.As(err, &with) || with.Outcome() != idem.Ack && with.Outcome() != idem.Postpone
+	asked := outcome.Of[idem.Outcome](err)
+	return asked != idem.Ack && asked != idem.Postpone
 }

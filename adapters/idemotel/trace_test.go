@@ -60,6 +60,7 @@ func TestErrorTypeIsThatOfTheCause(t *testing.T) {
 		fmt.Errorf("saving: %w", idem.Transient(cause)):                "*fs.PathError",
 		errors.Join(fmt.Errorf("%w: %w", cause, errBroken), errBroken): "*fs.PathError",
 		idem.WithOutcome(nil, idem.Reject):                             "_OTHER",
+		errors.Join(idem.ErrDuplicate, cause):                          "*fs.PathError",
 	} {
 		require.Equal(t, want, valueOf(spanOf(t, &delivery{}, returns(err)).Attributes(), "error.type"))
 		scrape := scraped(t)
