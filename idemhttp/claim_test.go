@@ -77,7 +77,7 @@ func TestStrippedPrefixCounts(t *testing.T) {
 }
 
 func TestFingerprintOfYourOwn(t *testing.T) {
-	version := byte(2)
+	version := byte(0) // it is compared like any other
 	s := serve(t, nil, func(s *service) {
 		s.policy.Fingerprint = func(_ *http.Request, body []byte) (byte, []byte) { return version, body[:1] }
 	})

@@ -46,6 +46,10 @@ type ClaimFirst struct {
 	// the work runs, the claim is renewed every third of it, for an hour at most. The
 	// context of the work ends with the cause ErrLost if the claim is another's, or if no
 	// renewal has succeeded for as long as the claim lasts.
+	//
+	// So work is ended one lease after its first hour, with an error that says so, and each
+	// retry begins it again. For a longer job, set Lease to more than the job takes; after a
+	// crash the job then waits for that long. Or split it into steps with IDs of their own.
 	Lease time.Duration
 
 	// KeepFailed means that work that has begun doesn't run again within keep. Its claim
@@ -76,7 +80,8 @@ type ClaimFirst struct {
 var _ Runner = (*ClaimFirst)(nil)
 
 // Run implements [Runner]. At most 10,000 claims may be under way at once. Above that Run
-// returns an error.
+// returns an error. A Run inside work that holds the same ID in the same store returns an
+// error that wraps [idem.ErrInvalidOption].
 func (f *ClaimFirst) Run(ctx context.Context, c Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*Record, error) {
 	if c.ID == (ID{}) {
 		_, err := work(ctx)

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/internal/testkit"
 )
@@ -420,5 +421,42 @@ func TestNoWorkBeginsOnAStoreThatIsSlowerThanTheLease(t *testing.T) {
 		_, err := f.Run(t.Context(), claimOf("a"), time.Hour, fails)
 		assert.ErrorContains(t, err, "took 4s, but the claim lasts only 3s")
 		assert.NoError(t, f.Close(t.Context()))
+	})
+}
+
+func TestAJobOfOverAnHourIsToldOfTheLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log testkit.Log
+		runFor := func(d, lease time.Duration) error {
+			f := &idemstore.ClaimFirst{Store: idemstore.NewMemory(), Lease: lease, Logger: log.Logger()}
+			_, err := idemstore.Once(t.Context(), f, claimOf("job"), 24*time.Hour, func(ctx context.Context) (int, error) {
+				time.Sleep(d)
+				return 0, ctx.Err()
+			})
+			return err
+		}
+		require.NoError(t, runFor(90*time.Minute, 91*time.Minute), "as the error advises")
+		require.NoError(t, runFor(5*time.Hour, 6*time.Hour))
+		assert.Empty(t, log.String())
+
+		err := runFor(90*time.Minute, 0)
+		assert.ErrorIs(t, err, context.Canceled)
+		assert.NotErrorIs(t, err, idemstore.ErrLost, "which would mean that the work is done")
+		assert.Regexp(t, "1h0m0s at most.*set Lease", err)
+		assert.Len(t, log.Lines("WARN", "limit=1h0m0s", "set Lease"), 1)
+	})
+}
+
+func TestTheSharedGuardWarnsOfAHandlerOfOverAnHour(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log testkit.Log
+		guard, err := idemstore.NewGuard(idemstore.NewMemory(), "billing", idemstore.WithLogger(log.Logger()))
+		require.NoError(t, err)
+		for warnings, d := range []time.Duration{59 * time.Minute, 90 * time.Minute} {
+			_, err := idem.Do(t.Context(), guard, idem.ID(d.String()), func(context.Context) error { time.Sleep(d); return nil })
+			require.NoError(t, err)
+			assert.Len(t, log.Lines("WARN", "limit=1h0m0s", "ClaimFirst"), warnings)
+		}
+		assert.NoError(t, guard.Close(t.Context()))
 	})
 }

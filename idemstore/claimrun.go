@@ -6,11 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
+
+	"github.com/idem-go/idem/internal/enclosing"
 )
 
 // claimAttempts bounds the race with holders that release a claim between its refusal and its lookup.
 const claimAttempts = 3
+
+const longWorkHint = "set Lease to more than the work takes, or split the work into steps with IDs of their own"
 
 // errNotReturned is the outcome of work that panicked or called runtime.Goexit.
 var errNotReturned = errors.New("idemstore: the work didn't return")
@@ -97,6 +102,9 @@ func (r *claimRun) reclaim() error {
 
 // resolveDuplicate returns the result of Run if the claim is another run's.
 func (r *claimRun) resolveDuplicate(ctx context.Context, rec Record) (*Record, error) {
+	if enclosing.Holds(ctx, rec.Token) {
+		return nil, enclosing.ErrOwnClaim
+	}
 	done, err := rec.Answer(r.claim)
 	// Every renewal makes the claim last for keep again. This one has missed them.
 	if r.runner.KeepFailed && errors.Is(err, ErrRunning) && rec.Left < r.keep-r.lease {
@@ -117,11 +125,19 @@ func (r *claimRun) run(ctx context.Context, work func(context.Context) ([]byte, 
 		ctx = context.WithoutCancel(ctx)
 	}
 	ctx, mark := withMark(WithID(ctx, r.claim.ID))
+	ctx, leave := enclosing.Enter(ctx, r.claim.Token)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	var tooLong atomic.Bool
 	renewer := &renewal{
-		renew:    r.renew,
-		lost:     func() { cancel(ErrLost) },
+		renew: r.renew,
+		lost: func(pastLimit bool) {
+			if pastLimit {
+				tooLong.Store(true)
+				r.log(slog.LevelWarn, "idemstore: work has outlasted the renewals of its claim, so its context ends", "limit", maxRenewing, "hint", longWorkHint)
+			}
+			cancel(ErrLost)
+		},
 		since:    r.since,
 		interval: r.lease / renewalsPerLease,
 		ttl:      r.ttl,
@@ -131,7 +147,11 @@ func (r *claimRun) run(ctx context.Context, work func(context.Context) ([]byte, 
 	var result []byte
 	err = errNotReturned
 	defer func() {
+		leave()
 		renewer.stop()
+		if err != nil && tooLong.Load() {
+			err = fmt.Errorf("idemstore: ClaimFirst renews a claim for %v at most, and has ended the work's context; %s: %w", maxRenewing, longWorkHint, err)
+		}
 		err = r.finalize(ctx, result, err, mark.committed.Load())
 	}()
 	result, err = work(ctx)

@@ -7,6 +7,8 @@ import (
 	"crypto/sha256"
 	"errors"
 	"io"
+	"log/slog"
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,6 +19,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
+	"github.com/idem-go/idem/idemtest"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -123,10 +126,43 @@ func TestAFingerprintThatWouldBeIgnoredIsRefused(t *testing.T) {
 		"function of inbox":                inbox(idemstore.WithInboxFingerprint[idem.Delivery](nil)),
 		"takes a *idemstore_test.keyed":    inbox(idemstore.WithInboxFingerprint(func(*keyedDelivery) idemstore.Fingerprint { return amount("5") })),
 		"Do takes WithDoFingerprint":       do(of),
-		"has the version 0":                do(idemstore.WithDoFingerprint(idemstore.NewFingerprint(0, []byte("5")))),
 		"can't be stored by BatchInbox":    batch(t.Context(), d),
 	} {
 		assert.ErrorContains(t, err, want)
 		assert.True(t, idem.IsTransient(err) && errors.Is(err, idem.ErrInvalidOption), want)
 	}
+}
+
+func TestAPlainHashStopsNoMessage(t *testing.T) {
+	for _, runner := range []idemstore.Runner{idemtest.NewDB(), &idemstore.ClaimFirst{Store: idemstore.NewMemory(), KeepFingerprint: true}} {
+		var log testkit.Log
+		hash := func(d *inboxtest.Delivery) idemstore.Fingerprint { return sha256.Sum256([]byte(d.ID)) }
+		handle := idemstore.Inbox(runner, "billing", handlesNothing, inboxLogTo(&log), idemstore.WithInboxFingerprint(hash))
+		for i := range 1000 {
+			d := &inboxtest.Delivery{ID: strconv.Itoa(i)}
+			require.NoError(t, handle(t.Context(), d))
+			id, _ := d.Identity()
+			ran, err := idemstore.Do(t.Context(), runner, "billing", id, doesNothing, idemstore.WithDoFingerprint(hash(d)), inboxLogTo(io.Discard))
+			require.NoError(t, err)
+			require.False(t, ran)
+		}
+		assert.Len(t, log.Lines("version 0", "NewFingerprint"), 1)
+	}
+}
+
+func TestOnceWarnsOfAPlainHash(t *testing.T) {
+	var log testkit.Log
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(log.Logger())
+	idemstore.ForgetWarnings()
+	runner := &idemstore.ClaimFirst{Store: idemstore.NewMemory(), KeepFingerprint: true}
+	for name, fingerprints := range map[string][]idemstore.Fingerprint{"a": {{}, {0, 1}, {0, 2}}, "b": {{0, 1}, {}}, "c": {{1}, {2}, {3}}} {
+		for i, f := range fingerprints {
+			_, ran, err := onceReturning(runner, idemstore.Claim{ID: claimOf(name).ID, Fingerprint: f}, 1)
+			assert.NoError(t, err, name)
+			assert.Equal(t, i == 0, ran, name)
+		}
+	}
+	assert.Len(t, log.Lines("version 0"), 1)
+	assert.Len(t, log.Lines("another version"), 1)
 }

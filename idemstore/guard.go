@@ -32,6 +32,9 @@ const (
 // the store fails, each process goes on with its own memory and what it can still read there,
 // unless [FailClosed] is set.
 //
+// A claim is renewed for an hour at most. After that a warning is logged, and a duplicate may run
+// beside the handler, whose context doesn't end. Run a longer job under a [ClaimFirst]: see its Lease.
+//
 // These cases are rare, and concern an outage of the store:
 //
 //   - Without FailClosed, a duplicate that was already waiting for another replica runs after a lease.

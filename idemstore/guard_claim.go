@@ -123,8 +123,13 @@ func (g *Guard) startRenewal(local idem.Claim, c Claim, first time.Time) {
 	}
 	r := &renewal{
 		// Renewal goes on when the claim is another's, which may soon be released.
-		renew:    func() (bool, error) { return true, g.writeClaim(context.Background(), c.ID, nil, renew) },
-		lost:     func() {},
+		renew: func() (bool, error) { return true, g.writeClaim(context.Background(), c.ID, nil, renew) },
+		lost: func(pastLimit bool) {
+			if id := local.Identity(); pastLimit {
+				g.log(context.Background(), slog.LevelWarn, "idemstore: a handler has outlasted the renewals of its claim, so a duplicate may run beside it",
+					"limit", g.local.Lease(), "queue", id.Destination, "id", id.ID, "hint", "run a longer job under a ClaimFirst whose Lease is longer than the job")
+			}
+		},
 		since:    first.Add(-g.renewalInterval()),
 		interval: g.renewalInterval(),
 		ttl:      g.lease,

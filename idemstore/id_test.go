@@ -57,6 +57,9 @@ func TestWhatARecordAnswers(t *testing.T) {
 		{"running, with another fingerprint", of(1, "a"), of(1, "b"), false, idemstore.ErrMismatch},
 		{"another version", of(1, "a"), of(2, "b"), true, nil},
 		{"none stored", idemstore.Fingerprint{}, of(1, "a"), true, nil},
+		{"none stored, and the version 0 now", idemstore.Fingerprint{}, of(0, "a"), true, nil},
+		{"the version 0 stored, and none now", of(0, "a"), idemstore.Fingerprint{}, true, nil},
+		{"another fingerprint of the version 0", of(0, "a"), of(0, "b"), true, idemstore.ErrMismatch},
 		{"none now", of(1, "a"), idemstore.Fingerprint{}, true, nil},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

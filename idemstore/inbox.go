@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/logging"
 )
 
@@ -42,6 +43,10 @@ func MessageID(consumer string, id idem.Identity) ID {
 // A duplicate doesn't run, and is reported as skipped; [WithInboxFingerprint] tells it from another
 // message with that id. A message without an id runs each time, and the first one is logged.
 //
+// The result for a duplicate is [idem.ErrDuplicate], which acks the whole message. So make the inbox the
+// last step of a handler, and use [Do] for one that has several. The Receiver warns of a second inbox,
+// and of an error after the commit.
+//
 // A message that is running elsewhere, or whose claim can't be written, is retried without using up
 // MaxAttempts. So are the first two runs of a message that lose their connection, and the first 100
 // that end in a serialization failure, a deadlock, a lock timeout or a timeout of Enqueue, unless
@@ -56,13 +61,13 @@ func Inbox[D idem.Delivery](runner Runner, consumer string, handle func(context.
 	if err := cmp.Or(in.validate(handle != nil), in.validateForInbox(reflect.TypeFor[D]())); err != nil {
 		return refuse[D](err)
 	}
-	return func(ctx context.Context, d D) error {
+	return noted(consumer, func(ctx context.Context, d D) error {
 		var fingerprint Fingerprint
 		if f := in.options.fingerprinter; f != nil {
 			fingerprint = f.of(d)
 		}
 		return in.receive(ctx, d, fingerprint, func(ctx context.Context) error { return handle(ctx, d) })
-	}
+	})
 }
 
 // refuse returns the Handle of a wrong set-up, which must not send good messages to the dead letters.
@@ -80,8 +85,10 @@ type inbox struct {
 
 // inboxState is what an inbox remembers from one message to the next.
 type inboxState struct {
-	retries                        freeRetries
-	missingIDLogged, versionLogged atomic.Bool
+	retries         freeRetries
+	missingIDLogged atomic.Bool
+	fingerprints    fingerprintLog
+	setUpLog        backoff.Throttle
 }
 
 func newInbox(runner Runner, consumer string, state *inboxState, opts []InboxOption) *inbox {
@@ -109,8 +116,11 @@ func (in *inbox) receive(ctx context.Context, d idem.Delivery, fingerprint Finge
 	if err != nil {
 		return err
 	}
-	if fingerprint[0] == 0 && fingerprint != (Fingerprint{}) { // it would mismatch each claim without a fingerprint
-		return idem.Transient(in.invalid("fingerprint", "has the version 0: make it with NewFingerprint, and a version of at least 1"))
+	if fingerprint.lacksVersion() { // in an earlier release, it would mismatch each claim without a fingerprint
+		if !in.fingerprints.noVersion.Swap(true) {
+			in.log(ctx, slog.LevelWarn, id, "a fingerprint has the version 0, so it counts as none", "hint", noVersionHint)
+		}
+		fingerprint = Fingerprint{}
 	}
 	claim := Claim{ID: MessageID(in.consumer, id), Fingerprint: fingerprint}
 	var (
@@ -129,7 +139,9 @@ func (in *inbox) receive(ctx context.Context, d idem.Delivery, fingerprint Finge
 	}
 	switch {
 	case duplicate != nil:
-		in.warnOfVersions(ctx, id, duplicate.Fingerprint[0], fingerprint[0])
+		if attrs := in.fingerprints.firstOtherVersion(duplicate.Fingerprint, fingerprint); attrs != nil {
+			in.log(ctx, slog.LevelWarn, id, "a known id has a fingerprint of another version, so it is skipped without a comparison", attrs...)
+		}
 		return idem.ErrDuplicate
 	case err == nil:
 		return last.err
@@ -138,20 +150,15 @@ func (in *inbox) receive(ctx context.Context, d idem.Delivery, fingerprint Finge
 	case last.outcome == idem.Ack && errors.Is(err, ErrLost):
 		in.log(ctx, slog.LevelWarn, id, "a handler outlasted its claim, so the message may have run elsewhere too")
 		return last.err
+	case !run.called && errors.Is(err, idem.ErrInvalidOption) && in.setUpLog.Allow(warnInterval):
+		// The error becomes transient, which the Receiver logs only at Info, but no retry will mend it.
+		in.log(ctx, slog.LevelError, id, "a message can't run, since the inbox is set up or called wrongly", "error", err)
 	}
 	in.warnOfDamage(ctx, d, id, last.outcome, err)
 	if last.asksForRollback() {
 		return last.err
 	}
 	return in.retries.classify(d, claim.ID, run, err)
-}
-
-// warnOfVersions finds fingerprints that are plain hashes, whose first byte is no version.
-func (in *inbox) warnOfVersions(ctx context.Context, id idem.Identity, stored, given byte) {
-	if stored != given && stored != 0 && given != 0 && !in.versionLogged.Swap(true) {
-		in.log(ctx, slog.LevelWarn, id, "a known id has a fingerprint of another version, so it is skipped without a comparison",
-			"stored", stored, "given", given, "hint", "unless you have changed the version, make fingerprints with NewFingerprint")
-	}
 }
 
 // warnOfDamage logs what the rollback of a failed transaction could not undo.

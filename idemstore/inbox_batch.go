@@ -39,10 +39,10 @@ func BatchInbox[D idem.Delivery](runner Runner, consumer string, handle func(con
 		return refuse[D](fmt.Errorf("%w: the runner of inbox %q is a %T, but must be a BatchRunner, such as InTx of pgstore or sqlstore",
 			idem.ErrInvalidOption, consumer, runner))
 	}
-	return idem.Batch(func(ctx context.Context, deliveries []D) error {
+	return noted(consumer, idem.Batch(func(ctx context.Context, deliveries []D) error {
 		tx := &batchTx[D]{inbox: in, handle: handle, deliveries: deliveries}
 		return tx.run(ctx, batchRunner)
-	}, batch)
+	}, batch))
 }
 
 // errNothingNew ends a transaction of duplicates, which has nothing to commit.

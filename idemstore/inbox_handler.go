@@ -2,12 +2,13 @@ package idemstore
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/ctxjoin"
+	"github.com/idem-go/idem/internal/inboxrun"
+	"github.com/idem-go/idem/internal/outcome"
 )
 
 // handlerRun is how far a transaction's handler came.
@@ -68,13 +69,22 @@ func resultOf(d idem.Delivery, err error) handlerResult {
 	return handlerResult{outcome: outcomeOf(err), err: err}
 }
 
-func outcomeOf(err error) idem.Outcome {
-	if err == nil {
-		return idem.Ack
+func outcomeOf(err error) idem.Outcome { return outcome.Of[idem.Outcome](err) }
+
+// noted returns receive, which then tells the Receiver's run of each result. That lets the Receiver
+// warn of steps after the inbox.
+func noted[D idem.Delivery](consumer string, receive func(context.Context, D) error) func(context.Context, D) error {
+	inboxrun.Enable()
+	return func(ctx context.Context, d D) error {
+		err := receive(ctx, d)
+		run := inboxrun.From(ctx)
+		if run == nil {
+			return err
+		}
+		if id, idErr := d.Identity(); idErr == nil && id.ID != "" { // a message without an id is never a duplicate
+			committed := !outcome.IsDuplicate[idem.Outcome](err)
+			run.Note(inboxrun.Pass{Message: inboxrun.Message(id), Consumer: consumer, Committed: committed}, outcomeOf(err) == idem.Ack)
+		}
+		return err
 	}
-	var chosen interface{ Outcome() idem.Outcome }
-	if errors.As(err, &chosen) {
-		return chosen.Outcome()
-	}
-	return idem.Unsettled
 }

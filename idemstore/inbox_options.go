@@ -49,7 +49,8 @@ func WithInboxLogger(l *slog.Logger) InboxOption {
 //
 // Make the fingerprint with [NewFingerprint], from the business fields: a producer's retry may have
 // a new timestamp in its body. If either message has the zero Fingerprint, as all had before the
-// option was set, or if their versions differ, the later one is a duplicate.
+// option was set, or if their versions differ, the later one is a duplicate. A fingerprint with the
+// version 0 counts as the zero Fingerprint, and the first one is logged.
 //
 // Give the Receiver no Guard, which would skip the message first. [BatchInbox] refuses the option.
 func WithInboxFingerprint[D idem.Delivery](of func(D) Fingerprint) InboxOption {

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"reflect"
-	"sync"
 	"time"
 
 	"github.com/idem-go/idem"
@@ -29,8 +27,11 @@ var ErrNoResult = errors.New("idemstore: the work is done, but its result is not
 // The result is stored as JSON, so later calls get only what encoding/json preserves. For another
 // encoding, return a []byte. If the result can't be encoded or decoded, the work stays committed
 // and the error is [ErrNoResult]. With that error, and with [ErrLost], the call that ran fn still
-// returns its result. A result that can be encoded but not decoded, such as one with an interface
-// field, fails only the later calls, so the first logs a warning to [slog.Default].
+// returns its result.
+//
+// Some results harm only the later calls, so the first logs a warning to [slog.Default], once for each
+// type. One with an interface field can't be decoded. One with unexported fields, or with an integer
+// above 2^53 in an interface, is replayed as another value.
 func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration, fn func(context.Context) (T, error)) (T, error) {
 	var zero T
 	switch {
@@ -40,6 +41,9 @@ func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration
 		return zero, errors.New("idemstore: the function of Once is nil")
 	case c.ID == ID{}:
 		return zero, errors.New("idemstore: the claim of Once has the zero ID, but needs one from NewID")
+	}
+	if c.Fingerprint.lacksVersion() && !onceFingerprints.noVersion.Swap(true) {
+		logging.Log(ctx, nil, slog.LevelWarn, "idemstore: a fingerprint of Once has the version 0", "hint", noVersionHint)
 	}
 	var result T
 	var stored []byte
@@ -57,6 +61,9 @@ func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration
 	})
 	switch {
 	case rec != nil:
+		if attrs := onceFingerprints.firstOtherVersion(rec.Fingerprint, c.Fingerprint); attrs != nil {
+			logging.Log(ctx, nil, slog.LevelWarn, "idemstore: a known ID of Once has a fingerprint of another version, so it is replayed without a comparison", attrs...)
+		}
 		return decodeResult[T](rec.Result)
 	case errors.Is(err, ErrLost):
 		return result, err
@@ -65,30 +72,18 @@ func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration
 	case err != nil:
 		return zero, err
 	case encodeErr == nil:
-		warnIfUndecodable[T](ctx, stored)
+		warnOfReplay(ctx, result, stored)
 	}
 	return result, encodeErr
 }
+
+// onceFingerprints is shared by all calls of Once, which has no value to keep it in.
+var onceFingerprints fingerprintLog
 
 // isRefusal reports whether a Runner has declined the work, as opposed to failing at the claim.
 func isRefusal(err error) bool {
 	return errors.Is(err, ErrRunning) || errors.Is(err, ErrMismatch) || errors.Is(err, ErrInterrupted) ||
 		errors.Is(err, idem.ErrInvalidOption)
-}
-
-// undecodableTypes has each reflect.Type that warnIfUndecodable has named.
-var undecodableTypes sync.Map
-
-func warnIfUndecodable[T any](ctx context.Context, stored []byte) {
-	_, err := decodeResult[T](stored)
-	if err == nil {
-		return
-	}
-	resultType := reflect.TypeFor[T]()
-	if _, warned := undecodableTypes.LoadOrStore(resultType, nil); !warned {
-		logging.Log(ctx, nil, slog.LevelWarn, "idemstore: a result of Once can't be decoded, so retries get ErrNoResult",
-			"type", resultType.String(), "error", err)
-	}
 }
 
 func encodeResult[T any](result T) (stored []byte, err error) {

@@ -1,4 +1,11 @@
 package idemstore
 
-// ForgetUndecodableTypes lets Once warn again, for a test that is repeated.
-func ForgetUndecodableTypes() { undecodableTypes.Clear() }
+import "github.com/idem-go/idem/internal/backoff"
+
+// ForgetWarnings lets Once and Do warn again, for a test that is repeated.
+func ForgetWarnings() {
+	warnedTypes.Clear()
+	onceFingerprints = fingerprintLog{}
+	doState.fingerprints = fingerprintLog{}
+	doState.setUpLog = backoff.Throttle{}
+}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"math/big"
+	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -116,11 +118,60 @@ func TestOnceWarnsOfAResultThatCannotBeReplayed(t *testing.T) {
 	var logs testkit.Log
 	defer slog.SetDefault(slog.Default())
 	slog.SetDefault(logs.Logger())
-	idemstore.ForgetUndecodableTypes()
+	idemstore.ForgetWarnings()
 	for i, value := range []refund{{}, {time.Second}, {time.Minute}} {
 		got, _, err := onceReturning(&idemstore.ClaimFirst{Store: idemstore.NewMemory()}, refundClaim, value)
 		require.NoError(t, err)
 		assert.Equal(t, value, got)
 		assert.Equal(t, min(i, 1), strings.Count(logs.String(), "can't be decoded"))
 	}
+}
+
+type money struct{ cents int64 }
+
+// oneWay is written as a number, and read back as 0.
+type oneWay int
+
+func (*oneWay) UnmarshalJSON([]byte) error { return nil }
+
+// warnsOf reports whether Once warns that it would replay another value. It may warn only once.
+func warnsOf[T any](t *testing.T, value T) bool {
+	var logs testkit.Log
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(logs.Logger())
+	idemstore.ForgetWarnings()
+	for range 2 {
+		_, _, err := onceReturning(&idemstore.ClaimFirst{Store: idemstore.NewMemory()}, refundClaim, value)
+		require.NoError(t, err)
+	}
+	require.LessOrEqual(t, len(logs.Lines("WARN")), 1)
+	return len(logs.Lines("another value")) == 1
+}
+
+func TestOnceWarnsOfAResultThatIsReplayedAsAnotherValue(t *testing.T) {
+	type base struct{ ID string }
+	type receipt struct {
+		base
+		*url.Values
+		At     time.Time
+		Total  big.Int
+		Lines  []money `json:",omitempty"`
+		Secret string  `json:"-"`
+		Next   *receipt
+		_      int
+	}
+	assert.True(t, warnsOf(t, money{5}))
+	assert.True(t, warnsOf(t, &receipt{Next: &receipt{Lines: []money{{5}}}}))
+	assert.True(t, warnsOf(t, receipt{Secret: "s"}))
+	assert.True(t, warnsOf(t, map[string]any{"total": money{5}}))
+	assert.True(t, warnsOf(t, map[string]any{"id": int64(712345678901234567)}))
+	assert.True(t, warnsOf(t, "\xff"))
+	assert.True(t, warnsOf(t, oneWay(5)))
+
+	assert.False(t, warnsOf(t, receipt{base: base{"r1"}, At: time.Now(), Total: *big.NewInt(5), Lines: []money{}}))
+	assert.False(t, warnsOf(t, map[string]any{"n": 5, "f": float32(0.1), "at": time.Now(), "nil": nil, "pair": struct{ B, A int }{1, 2}}))
+	assert.False(t, warnsOf(t, map[string]int64{"id": 712345678901234567}))
+	assert.False(t, warnsOf(t, []byte{0xff}))
+	assert.False(t, warnsOf(t, (*receipt)(nil)))
+	assert.False(t, warnsOf(t, struct{ Name, sizeCache string }{"a protobuf message", "5"}))
 }

@@ -84,7 +84,7 @@ func (s *markStore) place(ctx context.Context, id ID, maxRun time.Duration) (unm
 	}
 	r := &renewal{
 		renew: func() (bool, error) { return s.renew(ctx, mark) },
-		lost:  func() {}, // the run doesn't depend on its mark
+		lost:  func(bool) {}, // the run doesn't depend on its mark
 		since: since, interval: s.lease / renewalsPerLease, ttl: markLifetime, limit: maxRun,
 	}
 	r.start()

@@ -1,6 +1,9 @@
 package idemstore
 
-import "time"
+import (
+	"sync/atomic"
+	"time"
+)
 
 // renewalsPerLease lets a claim survive a renewal that fails or comes late.
 const renewalsPerLease = 3
@@ -8,11 +11,11 @@ const renewalsPerLease = 3
 // renewal makes a claim last while its work runs.
 type renewal struct {
 	renew    func() (held bool, err error)
-	lost     func()
-	since    time.Time     // when the claim was written or renewed for the last time, or earlier
-	interval time.Duration // between renewals
-	ttl      time.Duration // how long the claim lasts after each
-	limit    time.Duration // for work that never returns
+	lost     func(pastLimit bool) // pastLimit: the renewals had ended at their limit
+	since    time.Time            // when the claim was written or renewed for the last time, or earlier
+	interval time.Duration        // between renewals
+	ttl      time.Duration        // how long the claim lasts after each
+	limit    time.Duration        // for work that never returns
 
 	timer   *time.Timer   // for the first renewal: most work is done before it
 	stopped chan struct{} // closed by stop
@@ -37,7 +40,8 @@ func (r *renewal) stop() {
 
 func (r *renewal) run() {
 	defer close(r.ended)
-	expiry := time.AfterFunc(time.Until(r.since.Add(r.ttl)), r.lost)
+	var pastLimit atomic.Bool
+	expiry := time.AfterFunc(time.Until(r.since.Add(r.ttl)), func() { r.lost(pastLimit.Load()) })
 	defer expiry.Stop()
 	for end := time.Now().Add(r.limit); time.Now().Before(end); {
 		since, pause := time.Now(), r.interval
@@ -46,7 +50,7 @@ func (r *renewal) run() {
 		case err != nil: // retry soon, to be among the first when the store is back
 			pause = min(pause/10, probeEvery/2)
 		case !held:
-			r.lost()
+			r.lost(false)
 			return
 		default:
 			expiry.Reset(time.Until(since.Add(r.ttl)))
@@ -58,6 +62,7 @@ func (r *renewal) run() {
 			return
 		}
 	}
+	pastLimit.Store(true)
 	select { // the claim ends by itself, and the work's context with it
 	case <-time.After(r.ttl):
 	case <-r.stopped:

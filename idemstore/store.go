@@ -39,9 +39,8 @@ type Record struct {
 // Answer returns what a [Runner] returns for c if the store has r already: r itself if
 // the work is done, else ErrRunning. If the fingerprints differ, it is ErrMismatch.
 func (r Record) Answer(c Claim) (*Record, error) {
-	sameVersion := r.Fingerprint[0] == c.Fingerprint[0]
 	switch {
-	case sameVersion && r.Fingerprint != c.Fingerprint:
+	case r.Fingerprint.contradicts(c.Fingerprint):
 		return nil, ErrMismatch
 	case !r.Done:
 		return nil, ErrRunning

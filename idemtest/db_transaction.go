@@ -10,6 +10,7 @@ import (
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/internal/ctxvalue"
+	"github.com/idem-go/idem/internal/enclosing"
 )
 
 // untilTheEnd is the lease of a claim, which lasts as long as its transaction.
@@ -88,7 +89,10 @@ func (tx *transaction) add(more changes) error {
 // claim returns nil, nil if the transaction has got the claim, or else what Run returns.
 func (tx *transaction) claim(c idemstore.Claim) (*idemstore.Record, error) {
 	for around := tx.parent; around != nil; around = around.parent {
-		if rec, found := around.lookup(c.ID); found {
+		switch rec, found := around.lookup(c.ID); {
+		case found && !rec.Done:
+			return nil, enclosing.ErrOwnClaim
+		case found:
 			return rec.Answer(c)
 		}
 	}

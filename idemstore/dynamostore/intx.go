@@ -17,6 +17,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/enclosing"
 	"github.com/idem-go/idem/internal/logging"
 )
 
@@ -41,7 +42,8 @@ const (
 // of Run, and so is a write that DynamoDB finds invalid. A commit that conflicts with another is
 // repeated for a second or two. After that a conflict is [idem.Transient], like any other refusal.
 //
-// A Run inside the work of another one has a transaction of its own, which commits first.
+// A Run inside the work of another one has a transaction of its own, which commits first. If it has
+// the same ID, in the same table, its error wraps [idem.ErrInvalidOption].
 func (s *Store) InTx() idemstore.Runner { return inTx{s} }
 
 type inTx struct{ store *Store }
@@ -105,13 +107,17 @@ func (t *transaction) begin(ctx context.Context) (*idemstore.Record, error) {
 		return nil, err
 	case !found: // it has just been released
 		return nil, idemstore.ErrRunning
+	case enclosing.Holds(ctx, rec.Token):
+		return nil, enclosing.ErrOwnClaim
 	}
 	return rec.Answer(t.claim)
 }
 
 func (t *transaction) runWork(ctx context.Context, work func(context.Context) ([]byte, error)) ([]byte, []types.TransactWriteItem, error) {
 	if t.claims() {
-		ctx = idemstore.WithID(ctx, t.claim.ID)
+		var leave func()
+		ctx, leave = enclosing.Enter(idemstore.WithID(ctx, t.claim.ID), t.claim.Token)
+		defer leave()
 		defer t.keepRenewing(ctx)()
 	}
 	w := &writes{claimFirst: claimFirstOf(ctx)}

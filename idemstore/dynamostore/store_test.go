@@ -56,6 +56,7 @@ func TestOnMoto(t *testing.T) {
 		"LostResponses":       (*app).testLostResponses,
 		"CommitOnItsWay":      (*app).testCommitOnItsWay,
 		"UnderClaimFirst":     (*app).testUnderClaimFirst,
+		"OwnClaim":            (*app).testOwnClaim,
 		"CallerHangsUp":       (*app).testCallerHangsUp,
 		"ClockAhead":          (*app).testClockAhead,
 		"Renewal":             (*app).testRenewal,
@@ -307,6 +308,23 @@ func (a *app) testUnderClaimFirst(t *testing.T) {
 		return nil, nil // the transaction fails even so
 	})
 	assert.ErrorContains(t, err, "under a ClaimFirst", "a retry would skip that work, and its write")
+}
+
+func (a *app) testOwnClaim(t *testing.T) {
+	runners := []idemstore.Runner{a.InTx(), &idemstore.ClaimFirst{Store: a.Store}}
+	nothing := func(context.Context) ([]byte, error) { return nil, nil }
+	for _, outer := range runners {
+		c := claimOf(testkit.Name())
+		_, err := outer.Run(t.Context(), c, time.Hour, func(ctx context.Context) ([]byte, error) {
+			for _, inner := range runners {
+				_, err := inner.Run(ctx, c, time.Hour, nothing)
+				assert.ErrorIs(t, err, idem.ErrInvalidOption, "%T inside %T", inner, outer)
+			}
+			_, err := (&idemstore.ClaimFirst{Store: idemstore.NewMemory()}).Run(ctx, c, time.Hour, nothing)
+			return nil, err
+		})
+		assert.NoError(t, err, "the same ID in another store")
+	}
 }
 
 func (a *app) testCallerHangsUp(t *testing.T) {

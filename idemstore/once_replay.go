@@ -1,0 +1,108 @@
+package idemstore
+
+import (
+	"bytes"
+	"context"
+	"encoding"
+	"encoding/json"
+	"log/slog"
+	"reflect"
+	"sync"
+	"unicode/utf8"
+
+	"github.com/idem-go/idem/internal/logging"
+)
+
+// This file finds the results of Once that a later call wouldn't get back. It doesn't use
+// reflect.DeepEqual, which tells a time.Time or an empty slice from its own replay.
+
+// warnedTypes has each reflect.Type that warnOfReplay has named.
+var warnedTypes sync.Map
+
+func warnOfReplay[T any](ctx context.Context, result T, stored []byte) {
+	resultType := reflect.TypeFor[T]()
+	if _, warned := warnedTypes.Load(resultType); warned {
+		return
+	}
+	warn := func(text string, attrs ...any) {
+		if _, warned := warnedTypes.LoadOrStore(resultType, nil); !warned {
+			logging.Log(ctx, nil, slog.LevelWarn, text, append([]any{"type", resultType.String()}, attrs...)...)
+		}
+	}
+	const changed = "idemstore: a result of Once is changed by JSON, so retries get another value"
+	replay, err := decodeResult[T](stored)
+	if err != nil {
+		warn("idemstore: a result of Once can't be decoded, so retries get ErrNoResult", "error", err)
+	} else if lost := lostInJSON(reflect.ValueOf(&result)); lost != "" {
+		warn(changed, "lost", lost, "hint", "export each field, give the type MarshalJSON and UnmarshalJSON, or return a []byte")
+	} else if again, _ := encodeResult(replay); !equalJSON(stored, again) {
+		warn(changed, "hint", "an interface rounds large integers, so use a typed field; check any UnmarshalJSON method too")
+	}
+}
+
+// lostInJSON names a part of v that encoding/json doesn't write as it is, or returns "". It follows
+// only what json.Marshal has followed, and so meets no cycle.
+func lostInJSON(v reflect.Value) (lost string) {
+	if !v.IsValid() || encodesItself(v) {
+		return ""
+	}
+	switch v.Kind() {
+	case reflect.Pointer, reflect.Interface:
+		return lostInJSON(v.Elem())
+	case reflect.Struct:
+		return lostField(v)
+	case reflect.String:
+		if !utf8.ValidString(v.String()) {
+			return "a string that isn't UTF-8"
+		}
+	case reflect.Slice, reflect.Array, reflect.Map:
+		if v.Type().Elem().Kind() == reflect.Uint8 {
+			return ""
+		}
+		for _, element := range v.Seq2() {
+			if lost = lostInJSON(element); lost != "" {
+				return lost
+			}
+		}
+	}
+	return ""
+}
+
+func lostField(v reflect.Value) (lost string) {
+	// The unexported fields of a protobuf message are caches.
+	_, isProtobuf := v.Type().FieldByName("sizeCache")
+	for _, field := range reflect.VisibleFields(v.Type()) {
+		value, err := v.FieldByIndexErr(field.Index)
+		switch {
+		case err != nil, value.IsZero(), isProtobuf && !field.IsExported():
+		case field.Anonymous && reflect.Indirect(value).Kind() == reflect.Struct && field.Tag.Get("json") != "-": // its fields follow
+		case !field.IsExported(), field.Tag.Get("json") == "-":
+			return "the field " + field.Name + " of " + v.Type().String()
+		default:
+			if lost = lostInJSON(value); lost != "" {
+				return lost
+			}
+		}
+	}
+	return ""
+}
+
+// encodesItself reports whether json.Marshal calls a method of v.
+func encodesItself(v reflect.Value) bool {
+	t := v.Type()
+	if v.CanAddr() && t.Kind() != reflect.Pointer {
+		t = reflect.PointerTo(t)
+	}
+	return t.Implements(reflect.TypeFor[json.Marshaler]()) || t.Implements(reflect.TypeFor[encoding.TextMarshaler]())
+}
+
+// equalJSON ignores the order of keys, since a struct in an interface is replayed as a map.
+func equalJSON(a, b []byte) bool {
+	parse := func(text []byte) (tree any) {
+		decoder := json.NewDecoder(bytes.NewReader(text))
+		decoder.UseNumber()
+		_ = decoder.Decode(&tree) // json.Marshal wrote the text, or it is empty
+		return tree
+	}
+	return bytes.Equal(a, b) || reflect.DeepEqual(parse(a), parse(b))
+}
