@@ -85,10 +85,7 @@ func (b *batch) publishWave(ctx context.Context, wave []*Record) []error {
 			msgs = append(msgs, rec.Message)
 		}
 	}
-	published, err := b.relay.callPublisher(ctx, msgs)
-	if err != nil {
-		published = slices.Repeat([]error{err}, len(msgs))
-	}
+	published := b.relay.publish(ctx, msgs)
 
 	results := make([]error, len(wave))
 	for i, rec := range wave {

@@ -22,6 +22,9 @@ type options struct {
 
 // WithHeaders adds headers from the context of Enqueue, such as a trace's, to each message.
 // A message's own headers win. The option may be given several times.
+//
+// No message fails for a tracing header. If Enqueue or the broker refuses a message, it is tried
+// without baggage, then also without tracestate, and at last without traceparent. That is logged.
 func WithHeaders(from func(ctx context.Context) map[string]string) Option {
 	return func(o *options) {
 		if from != nil {
@@ -59,7 +62,7 @@ func Prepare(ctx context.Context, msgs []Message, opts ...Option) ([]Message, er
 			m.Headers = maps.Clone(shared)
 			maps.Copy(m.Headers, msgs[i].Headers)
 		}
-		if err := m.validate(o.maxSize); err != nil {
+		if err := m.fit(ctx, o.maxSize); err != nil {
 			return nil, fmt.Errorf("%w (%d of %d): %w", ErrInvalid, i+1, len(msgs), err)
 		}
 		prepared[i] = m

@@ -25,7 +25,8 @@ type PublisherFunc func(ctx context.Context, msgs []Message) []error
 func (f PublisherFunc) Publish(ctx context.Context, msgs []Message) []error { return f(ctx, msgs) }
 
 // Permanent marks a result of Publish: the broker refuses this message, and would take
-// others. The relay parks the message instead of retrying it. Permanent(nil) is nil.
+// others. The relay parks the message instead of retrying it, unless it is taken
+// without its tracing headers: see [WithHeaders]. Permanent(nil) is nil.
 func Permanent(err error) error {
 	if err == nil {
 		return nil

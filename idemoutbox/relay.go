@@ -180,5 +180,5 @@ type relayRun struct {
 	publishing    failureStreak
 	starvedInARow int // calls of Acquire
 
-	storeLog, retryLog, panicLog, starvedLog backoff.Throttle
+	storeLog, retryLog, panicLog, starvedLog, tracingLog backoff.Throttle
 }

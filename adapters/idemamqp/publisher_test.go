@@ -10,6 +10,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/tracingtest"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -217,4 +218,12 @@ func TestAHookRoutesAndItsMistakesFailOneMessage(t *testing.T) {
 		}
 		q.empty()
 	}
+}
+
+func TestBaggageAboveTheFrameSizeIsDropped(t *testing.T) {
+	t.Parallel()
+	q := newDeclaredQueue(t)
+	_, dial := proxied(t)
+	setup := idemtest.PublisherSetup{Publisher: newTestPublisher(t, dial, ""), Topic: q.name, Receive: q.receive}
+	tracingtest.Check(t, setup, nil, 200_000, "baggage")
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/tracingtest"
 )
 
 func TestDelivery(t *testing.T) {
@@ -205,4 +206,10 @@ func (c *cluster) deadLetterSetup() idemtest.DeadLetterSetup[*Delivery] {
 		Missing:          NewDeadLetters(c.producer, "missing", topic),
 		RefusesSelection: true,
 	}
+}
+
+func TestBaggageAboveTheSizeLimitIsDropped(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		tracingtest.Check(t, newCluster(t, 1, sizeLimit(10_000)).publisherSetup(nil), nil, 20_000, "baggage")
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
 	"github.com/idem-go/idem/internal/testkit"
+	"github.com/idem-go/idem/internal/tracingtest"
 )
 
 func TestPublisher(t *testing.T) {
@@ -113,4 +114,9 @@ func TestOnlyAFaultOfTheMessageIsPermanent(t *testing.T) {
 		require.Error(t, err, name)
 		require.Equal(t, test.permanent, idemoutbox.IsPermanent(err), "%s: %v", name, err)
 	}
+}
+
+func TestBaggageAboveTheHeaderLimitIsDropped(t *testing.T) {
+	t.Parallel()
+	tracingtest.Check(t, newClusterQueue(t).publisherSetup(), nil, 70_000, "baggage")
 }

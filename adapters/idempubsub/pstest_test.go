@@ -33,6 +33,7 @@ import (
 	"github.com/idem-go/idem/idemtest"
 	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
+	"github.com/idem-go/idem/internal/tracingtest"
 )
 
 const (
@@ -201,21 +202,28 @@ func TestPoison(t *testing.T)   { t.Parallel(); idemtest.TestPoison(t, newConsum
 
 func TestPublisher(t *testing.T) {
 	t.Parallel()
-	idemtest.TestPublisher(t, func(t *testing.T) idemtest.PublisherSetup {
-		s := newServer(t)
-		return idemtest.PublisherSetup{
-			Publisher: idempubsub.NewPublisher(s.client), Topic: "orders", Outage: s.disconnect,
-			Receive: func(context.Context) (idemoutbox.Message, error) {
-				var m *pb.PubsubMessage
-				testkit.Eventually(t, "a message", func() bool { m = s.take("billing"); return m != nil })
-				return idemoutbox.Message{ID: m.Attributes[idemoutbox.IDHeader], Key: m.OrderingKey, Headers: m.Attributes, Body: m.Data}, nil
-			},
-			Refused: func(m idemoutbox.Message) idemoutbox.Message {
-				m.Headers = map[string]string{"google": "reserved"}
-				return m
-			},
-		}
-	})
+	idemtest.TestPublisher(t, publisherSetup)
+}
+
+func TestBaggageAboveTheAttributeLimitIsDropped(t *testing.T) {
+	t.Parallel()
+	tracingtest.Check(t, publisherSetup(t), nil, 1131, "baggage")
+}
+
+func publisherSetup(t *testing.T) idemtest.PublisherSetup {
+	s := newServer(t)
+	return idemtest.PublisherSetup{
+		Publisher: idempubsub.NewPublisher(s.client), Topic: "orders", Outage: s.disconnect,
+		Receive: func(context.Context) (idemoutbox.Message, error) {
+			var m *pb.PubsubMessage
+			testkit.Eventually(t, "a message", func() bool { m = s.take("billing"); return m != nil })
+			return idemoutbox.Message{ID: m.Attributes[idemoutbox.IDHeader], Key: m.OrderingKey, Headers: m.Attributes, Body: m.Data}, nil
+		},
+		Refused: func(m idemoutbox.Message) idemoutbox.Message {
+			m.Headers = map[string]string{"google": "reserved"}
+			return m
+		},
+	}
 }
 
 // reactor lets pstest respond unless it returns an error.

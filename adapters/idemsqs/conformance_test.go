@@ -17,6 +17,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/tracingtest"
 )
 
 var bodyAsID = WithID(func(msg types.Message) string { return *msg.Body })
@@ -206,5 +207,13 @@ func TestPublisher(t *testing.T) {
 				},
 			}
 		})
+	})
+}
+
+func TestTracingHeadersAboveTenAttributesAreDropped(t *testing.T) {
+	onEachServer(t, func(t *testing.T, s *server) {
+		own := map[string]string{"a": "1", "b": "2", "c": "3", "d": "4", "e": "5", "f": "6", "g": "7"} // beside the id and the key
+		setup := idemtest.PublisherSetup{Publisher: NewPublisher(s.client), Topic: s.url, Receive: s.take}
+		tracingtest.Check(t, setup, own, 10, "baggage", "tracestate")
 	})
 }
