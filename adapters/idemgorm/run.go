@@ -62,13 +62,13 @@ func (r *run) takeTurn() error {
 	return r.refusal
 }
 
-// isTaken needs mu. Only the error of Columns tells that rows are closed.
-func (r *run) isTaken() bool {
-	if r.busy || r.rows == nil {
-		return r.busy
-	}
-	_, err := r.rows.Columns()
-	return err == nil
+// isTaken needs mu.
+func (r *run) isTaken() bool { return r.busy || r.rows != nil && whyClosed(r.rows) == nil }
+
+// whyClosed returns nil for open rows, which only the error of Columns tells.
+func whyClosed(rows *sql.Rows) error {
+	_, err := rows.Columns()
+	return err
 }
 
 // refuse fails the run, and returns its first refusal.
@@ -109,6 +109,8 @@ func (r *run) finish(succeeded bool) error {
 		return errLeftRunning
 	case !succeeded:
 		return nil
+	case r.rows != nil && errors.Is(whyClosed(r.rows), context.Canceled): // the handler's context has just ended
+		return errLeftRunning
 	case len(r.open) > 0:
 		return errLeftOpen
 	}

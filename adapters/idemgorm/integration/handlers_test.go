@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -282,18 +283,31 @@ var handlers = []struct {
 		_, queryErr := c.openRows() //nolint:rowserrcheck,sqlclosecheck // that is the mistake
 		return errors.Join(err, queryErr)
 	}},
+	{name: "rows that only the end of their context closes", refusal: leftRunning, handle: func(c call) error {
+		var cancel context.CancelFunc
+		c.ctx, cancel = context.WithCancel(c.ctx)
+		rows, err := c.openRows() //nolint:rowserrcheck,sqlclosecheck // that is the mistake
+		cancel()
+		for closed := err; closed == nil; runtime.Gosched() {
+			_, closed = rows.Columns()
+		}
+		return err
+	}},
 }
 
 func TestAHandlerWorksAsOnThePoolOrCommitsNothing(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
-		s := d.newService(t, gorm.Config{})
+		s, messages := d.newService(t, gorm.Config{}), testkit.ByTier(3, 200, 200)
+		if d.name == "SQLite" { // the race detector makes it ten times as slow
+			messages = testkit.ByTier(3, 20, 200)
+		}
 		for n, h := range handlers {
 			if h.notOn == d.name {
 				continue
 			}
 			t.Run(h.name, func(t *testing.T) {
 				prefix := fmt.Sprintf("h%d-", n)
-				ids := s.seed(t, prefix, 2+testkit.ByTier(3, 200, 200))
+				ids := s.seed(t, prefix, 2+messages)
 				onPool, failing, inInbox := ids[0], ids[1], ids[2:]
 				untouched := s.rows(t, prefix)[onPool]
 
