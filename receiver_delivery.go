@@ -97,8 +97,13 @@ func (e *outcomeError) Unwrap() error { return e.err }
 func (e *outcomeError) Outcome() Outcome { return e.outcome }
 
 // outcomeOf returns what a handler's error means: Unsettled is a failure, to be
-// tried again.
-func outcomeOf(err error) Outcome { return outcome.Of[Outcome](err) }
+// tried again. A program's own error type chooses no outcome, even if it has a method of that name.
+func outcomeOf(err error) Outcome {
+	if err != nil && !errors.As(err, new(*outcomeError)) {
+		return Unsettled
+	}
+	return outcome.Of[Outcome](err)
+}
 
 func isDuplicate(err error) bool { return outcome.IsDuplicate[Outcome](err) }
 

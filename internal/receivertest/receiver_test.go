@@ -67,6 +67,10 @@ func failures(n int) []error {
 	return all
 }
 
+type ownOutcomeError struct{ error }
+
+func (ownOutcomeError) Outcome() Outcome { return Ack }
+
 func TestWhatTheHandlerReturnsDecides(t *testing.T) {
 	for name, test := range map[string]struct {
 		returns error
@@ -74,6 +78,7 @@ func TestWhatTheHandlerReturnsDecides(t *testing.T) {
 	}{
 		"nil":      {nil, "begin: Begun, run, complete, ack"},
 		"an error": {errBroken, "begin: Begun, run, run, complete, ack"},
+		"own type": {ownOutcomeError{errBroken}, "begin: Begun, run, run, complete, ack"},
 		"Requeue":  {WithOutcome(errBroken, Requeue), "begin: Begun, run, release, requeue for broken"},
 		"Reject":   {WithOutcome(errBroken, Reject), "begin: Begun, run, release, reject for attempt 1 failed: broken"},
 		"Postpone": {WithOutcome(nil, Postpone), "begin: Begun, run, release, ack"},
