@@ -8,6 +8,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore/internal/sqlerr"
+	"github.com/idem-go/idem/internal/enclosing"
 	"github.com/idem-go/idem/internal/history"
 )
 
@@ -37,7 +38,7 @@ type failureCounts struct {
 func (f *freeRetries) classify(d idem.Delivery, claim ID, run handlerRun, err error) error {
 	blocked := errors.Is(err, sqlerr.ErrBlocked)
 	switch {
-	case idem.IsTransient(err), errors.Is(err, ErrInterrupted):
+	case idem.IsTransient(err), errors.Is(err, ErrInterrupted), errors.Is(err, enclosing.ErrOwnClaim):
 		return err
 	case !run.called, errors.Is(err, ErrRunning):
 		return idem.Transient(err)

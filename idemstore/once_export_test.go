@@ -4,7 +4,7 @@ import "github.com/idem-go/idem/internal/backoff"
 
 // ForgetWarnings lets Once and Do warn again, for a test that is repeated.
 func ForgetWarnings() {
-	warnedTypes.Clear()
+	replayChecks.Clear()
 	onceFingerprints = fingerprintLog{}
 	doState.fingerprints = fingerprintLog{}
 	doState.setUpLog = backoff.Throttle{}

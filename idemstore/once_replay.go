@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"reflect"
 	"sync"
+	"sync/atomic"
 	"unicode/utf8"
 
 	"github.com/idem-go/idem/internal/logging"
@@ -16,16 +17,29 @@ import (
 // This file finds the results of Once that a later call wouldn't get back. It doesn't use
 // reflect.DeepEqual, which tells a time.Time or an empty slice from its own replay.
 
-// warnedTypes has each reflect.Type that warnOfReplay has named.
-var warnedTypes sync.Map
+// replayChecks has a *replayCheck for each reflect.Type of a result.
+var replayChecks sync.Map
+
+type replayCheck struct {
+	warned atomic.Bool
+	large  atomic.Int64 // how many large results there have been
+}
+
+// The check costs about as much as encoding, so of the large results it takes the first, and a sample.
+const (
+	largeResult  = 1 << 10
+	largeSampled = 32
+)
 
 func warnOfReplay[T any](ctx context.Context, result T, stored []byte) {
 	resultType := reflect.TypeFor[T]()
-	if _, warned := warnedTypes.Load(resultType); warned {
+	entry, _ := replayChecks.LoadOrStore(resultType, new(replayCheck))
+	check := entry.(*replayCheck)
+	if check.warned.Load() || len(stored) > largeResult && check.large.Add(1)%largeSampled != 1 {
 		return
 	}
 	warn := func(text string, attrs ...any) {
-		if _, warned := warnedTypes.LoadOrStore(resultType, nil); !warned {
+		if !check.warned.Swap(true) {
 			logging.Log(ctx, nil, slog.LevelWarn, text, append([]any{"type", resultType.String()}, attrs...)...)
 		}
 	}

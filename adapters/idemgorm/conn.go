@@ -27,9 +27,15 @@ func (c *conn) send(ctx context.Context, query string, do func() (*sql.Rows, err
 		if err := c.checkSavepoints(); err != nil {
 			return nil, c.run.refuse(err)
 		}
+		if endsTransaction(query) {
+			return nil, c.run.refuse(errOwnEnd)
+		}
 		rows, err := do()
+		c.checkSnapshot(ctx, query, err)
 		if err == nil {
 			c.record(query)
+		} else {
+			c.run.failed = err
 		}
 		return rows, err
 	})

@@ -1,10 +1,13 @@
 package idemgorm
 
 import (
+	"slices"
 	"strings"
 
 	"gorm.io/gorm"
 	"gorm.io/gorm/clause"
+
+	"github.com/idem-go/idem/internal/sqltext"
 )
 
 // kind is what a statement may do.
@@ -24,10 +27,10 @@ func updateKind(orm *gorm.DB) kind {
 	return kind{writes: true, updates: true, wrapped: !orm.SkipDefaultTransaction}
 }
 
-// queryKind takes raw SQL for a write unless it begins with SELECT, since it may have a RETURNING.
+// queryKind takes raw SQL for a write unless it is plainly a read, since it may have a RETURNING.
 func queryKind(orm *gorm.DB) kind {
 	if raw := orm.Statement.SQL.String(); raw != "" {
-		writes := !beginsWith(raw, "SELECT")
+		writes := !sqltext.IsRead(raw)
 		return kind{writes: writes, updates: writes, locks: true}
 	}
 	_, locks := orm.Statement.Clauses["FOR"]
@@ -40,6 +43,15 @@ func execKind(orm *gorm.DB) kind {
 		return kind{}
 	}
 	return kind{writes: true, updates: !beginsWith(raw, "INSERT") || strings.Contains(strings.ToUpper(raw), "UPDATE "), locks: true}
+}
+
+// endsTransaction reports whether query is a BEGIN, a COMMIT or a ROLLBACK of the whole transaction.
+func endsTransaction(query string) bool {
+	if !slices.ContainsFunc([]string{"BEGIN", "START TRANSACTION", "COMMIT", "ROLLBACK"}, func(verb string) bool { return beginsWith(query, verb) }) {
+		return false
+	}
+	words := strings.Fields(strings.ToUpper(query))
+	return !slices.Contains(words, "TO") && !slices.Contains(words, "ATOMIC") // a savepoint, or MariaDB's compound statement
 }
 
 func beginsWith(query, keyword string) bool {

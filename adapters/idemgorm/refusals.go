@@ -21,6 +21,8 @@ const (
 		"close the rows, and wait for goroutines"
 	errReturned sqlrun.Refusal = "idemgorm: a statement was not sent, since its handler has returned; " +
 		"wait for goroutines, or start them in sqlstore.AfterCommit"
+	errOwnEnd sqlrun.Refusal = "idemgorm: a BEGIN, COMMIT or ROLLBACK as SQL would end the handler's transaction; " +
+		"call Transaction or Begin, which make a savepoint"
 	errResolver sqlrun.Refusal = "idemgorm: dbresolver would send statements past the handler's transaction; " +
 		"open a GORM handle without it for the handlers"
 )

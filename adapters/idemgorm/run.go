@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"sync"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/sqlrun"
 )
 
@@ -19,8 +20,10 @@ type run struct {
 	pool  *pool
 
 	// These belong to the holder of the turn.
-	open   []*savepoint // the oldest first
-	undone error        // fails the run if the handler succeeds
+	open     []*savepoint // the oldest first
+	snapshot snapshot
+	failed   error // the last statement's error that wasn't nil
+	undone   error // fails the run if the handler succeeds
 
 	mu       sync.Mutex // protects what follows
 	busy     bool
@@ -88,7 +91,7 @@ func (r *run) Enqueue(ctx context.Context, write func() error) error {
 // End implements [sqlrun.Checker].
 func (r *run) End(workErr error) error {
 	switch failure := r.finish(workErr == nil); {
-	case failure == nil || errors.Is(workErr, failure):
+	case failure == nil || errors.Is(workErr, failure) && !idem.IsTransient(workErr):
 		return workErr
 	case workErr == nil:
 		return failure

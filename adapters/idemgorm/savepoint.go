@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -147,7 +148,8 @@ func (r *run) rollBack(sp *savepoint) error {
 	r.recordRollback(sp.outsideWrites)
 	for _, verb := range []string{"ROLLBACK TO SAVEPOINT ", "RELEASE SAVEPOINT "} {
 		if _, err := r.tx.ExecContext(ctx, verb+sp.name); err != nil {
-			r.undone = cmp.Or(r.undone, fmt.Errorf("idemgorm: rolling back a nested transaction: %w", err))
+			// On MySQL a deadlock ends the whole transaction, and the inbox must see that conflict.
+			r.undone = cmp.Or(r.undone, fmt.Errorf("idemgorm: rolling back a nested transaction: %w", errors.Join(r.failed, err)))
 			return err
 		}
 	}

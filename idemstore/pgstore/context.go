@@ -34,7 +34,8 @@ type DBTX interface {
 //   - The work fails if it uses a savepoint after an older one has ended, or commits one whose write
 //     another's rollback has undone.
 //   - The store warns if the work alternates between savepoints, updates in one after an UPDATE beside
-//     it, leaves one open, or rolls back a write that was made beside it. A SELECT counts as a read.
+//     it, leaves one open, or rolls back a write that was made beside it. It can't see the writes of a function
+//     in a SELECT.
 //
 // Calls through the Conn or the LargeObjects of the transaction are not checked.
 func DB(ctx context.Context, pool *pgxpool.Pool) DBTX {

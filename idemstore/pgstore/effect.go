@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/idem-go/idem/internal/ctxvalue"
+	"github.com/idem-go/idem/internal/sqltext"
 )
 
 // effect is what a statement has done to rows.
@@ -19,8 +20,8 @@ const (
 	effectUpdate
 )
 
-// effectOf takes a SELECT for a read, even if a function or a WITH in it writes.
-func effectOf(tag pgconn.CommandTag) effect {
+// effectOf takes a SELECT for a read, even if it calls a function that writes.
+func effectOf(tag pgconn.CommandTag, sql string) effect {
 	switch verb, _, _ := strings.Cut(tag.String(), " "); verb {
 	case "INSERT", "UPDATE", "DELETE", "MERGE":
 		if tag.RowsAffected() == 0 {
@@ -32,35 +33,42 @@ func effectOf(tag pgconn.CommandTag) effect {
 		return effectWrite
 	case "CALL", "NOTIFY", "TRUNCATE":
 		return effectWrite
+	case "SELECT":
+		if sqltext.Verb(sql) == "WITH" && !sqltext.IsRead(sql) {
+			return effectWrite
+		}
 	}
 	return effectRead
 }
 
-// effectOfBatch goes by the first word of each statement, since closing a batch discards its command tags.
+// effectOfBatch goes by the text of each statement, since closing a batch discards its command tags.
 func effectOfBatch(b *pgx.Batch) effect {
 	most := effectRead
 	for _, q := range b.QueuedQueries {
-		sql := strings.TrimSpace(q.SQL)
-		switch verb := sql[:min(len(sql), len("UPDATE"))]; {
-		case strings.EqualFold(verb, "UPDATE"):
+		switch {
+		case sqltext.Verb(q.SQL) == "UPDATE":
 			return effectUpdate
-		case !strings.EqualFold(verb, "SELECT"):
+		case !sqltext.IsRead(q.SQL):
 			most = effectWrite
 		}
 	}
 	return most
 }
 
-// did notes the effect of a call that still has the turn.
-func (tx *managedTx) did(ctx context.Context, e effect) {
-	if e == effectRead {
-		return
-	}
-	t := tx.owner
+// did notes the effect of a call that still has the turn. It asks for the effect only where that matters.
+func (tx *managedTx) did(ctx context.Context, findEffect func() effect) {
+	t, run := tx.owner, claimFirstOf(ctx)
+	underClaimFirst := run != nil && run != t.claimFirst
 	t.mu.Lock()
-	t.noteWrite(tx.scope, e == effectUpdate)
+	e := effectRead
+	if underClaimFirst || len(t.stack) > 0 {
+		e = findEffect()
+	}
+	if e != effectRead {
+		t.noteWrite(tx.scope, e == effectUpdate)
+	}
 	t.mu.Unlock()
-	if run := claimFirstOf(ctx); run != nil && run != t.claimFirst {
+	if e != effectRead && underClaimFirst {
 		t.store.warnOnce(ctx, warnUnderClaimFirst, "caller", callers().String())
 	}
 }

@@ -4,8 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/idem-go/idem"
-	"github.com/idem-go/idem/idemstore/internal/errkind"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
 
@@ -18,8 +16,10 @@ const (
 
 var (
 	errNotYours = errors.New("pgstore: the transaction ends when the work returns: nil commits it, an error rolls it back")
-	errEnded    = errors.New("pgstore: the work ended its transaction with SQL of its own")
-	errAborted  = errors.New("pgstore: the transaction was aborted by an error that the work passed over; " +
+	errEnded    = errors.New("pgstore: the work ended its transaction with SQL of its own; call Begin, which makes a savepoint")
+	errCanceled = errors.New("pgstore: the context of one of the work's calls has ended, which ends its whole transaction; " +
+		"give a call that may time out a connection of the pool")
+	errAborted = errors.New("pgstore: the transaction was aborted by an error that the work passed over; " +
 		"return that error, or run a statement that may fail in a savepoint, with Begin")
 	errInUse = errors.New("pgstore: the work returned while its transaction was still in use; " +
 		"close rows and batches, scan each QueryRow, and wait for goroutines")
@@ -31,8 +31,6 @@ var (
 		"in the work each Begin is a savepoint, so end them in reverse order, and not from goroutines")
 	errSiblingRollback = errors.New("pgstore: the rollback of a savepoint has undone a write of another one; " +
 		"in the work each Begin is a savepoint, so end one before you begin the next, and not from goroutines")
-	errOwnClaim = errkind.New(idem.ErrInvalidOption, "pgstore: the claim is that of the work around it, so it would be skipped as a duplicate; "+
-		"remove the inner Do, Inbox or First, or give it another consumer name")
 )
 
 // wrapError says what failed, and what to do about a missing table.

@@ -2,6 +2,7 @@ package pgstore
 
 import (
 	"context"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"strconv"
@@ -118,6 +119,12 @@ var ordinaryHandlers = map[string]struct {
 			return errors.Join(prepareErr, copyErr, tx.SendBatch(o, &b).Close())
 		})
 	}},
+	"a batch of sqlc's that reads beside a rollback": {handle: func(o order) error {
+		defer o.begin().Rollback(o)
+		var b pgx.Batch
+		b.Queue("-- name: One :batchone\nSELECT 1")
+		return o.db().SendBatch(o, &b).Close()
+	}},
 	"goroutines with a mutex": {handle: func(o order) error {
 		var mu sync.Mutex
 		return o.inParallel(func(o order, i int) error {
@@ -148,8 +155,24 @@ var ordinaryHandlers = map[string]struct {
 		_, err := pgx.ForEachRow(o.numbers(), []any{nil}, func() error { return o.write(o.db(), "line") })
 		return err
 	}},
+	"a write in a loop over rows, whose error becomes text and an outage": {fails: "rows were open", handle: func(o order) error {
+		if _, err := pgx.ForEachRow(o.numbers(), []any{nil}, func() error { return o.write(o.db(), "line") }); err != nil {
+			return idem.Transient(errors.New(err.Error()))
+		}
+		return nil
+	}},
 	"a statement's error that is passed over": {fails: "in a savepoint", handle: func(o order) error {
 		_, _ = o.db().Exec(o, "SELECT 1 / 0")
+		return o.write(o.db(), "after")
+	}},
+	"a ROLLBACK as SQL": {fails: "call Begin", handle: func(o order) error {
+		_, _ = o.db().Exec(o, "ROLLBACK")
+		return o.write(o.db(), "after")
+	}},
+	"a call whose own context has ended": {fails: "may time out", handle: func(o order) error {
+		ctx, cancel := context.WithCancel(o)
+		cancel()
+		_, _ = o.db().Exec(ctx, "SELECT 1")
 		return o.write(o.db(), "after")
 	}},
 	"transactions that end in the order of their Begin": {fails: "reverse order", handle: func(o order) error {
@@ -181,6 +204,10 @@ var ordinaryHandlers = map[string]struct {
 	"a write before a deferred Rollback": {warns: warnUndone, handle: func(o order) error {
 		defer o.begin().Rollback(o)
 		return o.write(o.db(), "declined")
+	}},
+	"a WITH that writes before a deferred Rollback": {warns: warnUndone, handle: func(o order) error {
+		defer o.begin().Rollback(o)
+		return o.db().QueryRow(o, "WITH n AS (INSERT INTO notes VALUES ($1, 'declined') RETURNING 1) SELECT * FROM n", o.id).Scan(nil)
 	}},
 	"a batch before a deferred Rollback": {warns: warnUndone, handle: func(o order) error {
 		defer o.begin().Rollback(o)
@@ -274,4 +301,28 @@ func TestWarningsOfWhatOutlastsTheWork(t *testing.T) {
 	_, err := kept.Exec(t.Context(), "SELECT 1")
 	assert.ErrorIs(t, err, pgx.ErrTxClosed)
 	assert.Len(t, log.Lines(warnLateCall, "handlers_test.go"), 1)
+}
+
+func TestAnOutageAfterAnIgnoredRefusalUsesNoAttempt(t *testing.T) {
+	a := newApp(t)
+	_, err := a.run("k", func(ctx context.Context) ([]byte, error) {
+		rows, _ := DB(ctx, a.pool).Query(ctx, "SELECT 1")
+		_, _ = a.pay(ctx)
+		rows.Close()
+		_, err := DB(ctx, a.pool).Exec(ctx, "SELECT pg_terminate_backend(pg_backend_pid())")
+		return nil, err
+	})
+	assert.ErrorIs(t, err, idemstore.ErrUnavailable)
+}
+
+type panickingValue struct{}
+
+func (panickingValue) Value() (driver.Value, error) { panic("no value") }
+
+func TestARecoveredPanicOfAQueryFreesTheConnection(t *testing.T) {
+	a := newApp(t)
+	a.first("k", func(ctx context.Context) ([]byte, error) {
+		assert.Panics(t, func() { DB(ctx, a.pool).QueryRow(ctx, "SELECT $1::text", panickingValue{}) })
+		return a.pay(ctx)
+	})
 }

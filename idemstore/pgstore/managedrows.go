@@ -16,6 +16,7 @@ type managedRows struct {
 	pgx.Rows
 	tx     *managedTx
 	ctx    context.Context
+	sql    string
 	closed bool
 }
 
@@ -26,7 +27,7 @@ func (r *managedRows) Close() {
 	r.closed = true
 	defer r.tx.owner.setTurn(turnFree)
 	r.Rows.Close()
-	r.tx.did(r.ctx, effectOf(r.CommandTag()))
+	r.tx.did(r.ctx, func() effect { return effectOf(r.CommandTag(), r.sql) })
 }
 
 func (r *managedRows) Next() bool {

@@ -41,7 +41,7 @@ func (tx *managedTx) begin(ctx context.Context, forRun bool) (_ *managedTx, err 
 	if err := tx.enter(ctx); err != nil {
 		return nil, err
 	}
-	defer func() { tx.leave(ctx, err, turnFree) }()
+	defer func() { tx.leave(ctx, err) }()
 	inner, err := tx.Tx.Begin(ctx)
 	if err != nil {
 		return nil, err
@@ -66,7 +66,7 @@ func (tx *managedTx) end(ctx context.Context, rollBack bool) (err error) {
 	if _, err := tx.takeTurn(); err != nil {
 		return err
 	}
-	defer func() { tx.leave(ctx, err, turnFree) }()
+	defer func() { tx.leave(ctx, err) }()
 	if rollBack {
 		err = tx.Tx.Rollback(ctx)
 	} else {
@@ -90,9 +90,9 @@ func (tx *managedTx) Exec(ctx context.Context, sql string, args ...any) (tag pgc
 	if err := tx.enter(ctx); err != nil {
 		return tag, err
 	}
-	defer func() { tx.leave(ctx, err, turnFree) }()
+	defer func() { tx.leave(ctx, err) }()
 	tag, err = tx.Tx.Exec(ctx, sql, args...)
-	tx.did(ctx, effectOf(tag))
+	tx.did(ctx, func() effect { return effectOf(tag, sql) })
 	return tag, err
 }
 
@@ -100,9 +100,9 @@ func (tx *managedTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns
 	if err := tx.enter(ctx); err != nil {
 		return 0, err
 	}
-	defer func() { tx.leave(ctx, err, turnFree) }()
+	defer func() { tx.leave(ctx, err) }()
 	if n, err = tx.Tx.CopyFrom(ctx, table, columns, src); n > 0 {
-		tx.did(ctx, effectWrite)
+		tx.did(ctx, func() effect { return effectWrite })
 	}
 	return n, err
 }
@@ -111,7 +111,7 @@ func (tx *managedTx) Prepare(ctx context.Context, name, sql string) (_ *pgconn.S
 	if err := tx.enter(ctx); err != nil {
 		return nil, err
 	}
-	defer func() { tx.leave(ctx, err, turnFree) }()
+	defer func() { tx.leave(ctx, err) }()
 	return tx.Tx.Prepare(ctx, name, sql)
 }
 
@@ -132,11 +132,12 @@ func (tx *managedTx) QueryRow(ctx context.Context, sql string, args ...any) pgx.
 	return (*managedRow)(rows)
 }
 
-// query passes the turn on to the rows.
 func (tx *managedTx) query(ctx context.Context, sql string, args []any) (*managedRows, error) {
-	inner, err := tx.Tx.Query(ctx, sql, args...)
-	rows := &managedRows{Rows: inner, tx: tx, ctx: ctx}
-	tx.leave(ctx, err, turnRows)
+	var inner pgx.Rows
+	var err error
+	tx.open(func() { inner, err = tx.Tx.Query(ctx, sql, args...) })
+	tx.owner.noteCanceled(ctx, err)
+	rows := &managedRows{Rows: inner, tx: tx, ctx: ctx, sql: sql}
 	if err != nil || !tx.owner.pg.IsBusy() { // the query has failed, and the work need not close it
 		rows.Close()
 	}
@@ -147,9 +148,10 @@ func (tx *managedTx) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResul
 	if err := tx.enter(ctx); err != nil {
 		return pgx.FailedBatchResults(b, err)
 	}
-	results := &managedBatch{BatchResults: tx.Tx.SendBatch(ctx, b), owner: tx.owner}
-	tx.did(ctx, effectOfBatch(b))
-	tx.leave(ctx, ctx.Err(), turnRows)
+	results := &managedBatch{owner: tx.owner}
+	tx.open(func() { results.BatchResults = tx.Tx.SendBatch(ctx, b) })
+	tx.did(ctx, func() effect { return effectOfBatch(b) })
+	tx.owner.noteCanceled(ctx, ctx.Err())
 	results.closeIfOver()
 	return results
 }

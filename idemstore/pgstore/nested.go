@@ -10,12 +10,13 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/enclosing"
 )
 
 // runInside does the work in the transaction that ctx is in already, under a savepoint.
 func (r *inTx) runInside(ctx context.Context, outer *transaction, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
 	if outer.holds(r.Store, c.ID) {
-		return nil, errOwnClaim
+		return nil, enclosing.ErrOwnClaim
 	}
 	t := &transaction{
 		store: r.Store, runner: r, claim: c, claimFirst: outer.claimFirst, outer: outer,
@@ -97,11 +98,18 @@ func (t *transaction) holds(s *Store, id idemstore.ID) bool {
 // transaction it would find a duplicate, and in another one it would wait for the work.
 func (s *Store) checkNotEnclosed(ctx context.Context, tx pgx.Tx, consumer string, messages ...idem.Identity) error {
 	t := transactionOn(ctx, s.pool)
-	if managed, ok := tx.(*managedTx); ok {
+	managed, isManaged := tx.(*managedTx)
+	if isManaged {
 		t = managed.owner
 	}
-	if t != nil && slices.ContainsFunc(messages, func(m idem.Identity) bool { return t.holds(s, idemstore.MessageID(consumer, m)) }) {
-		return errOwnClaim
+	isHeld := func(m idem.Identity) bool { return t.holds(s, idemstore.MessageID(consumer, m)) }
+	if t != nil && slices.ContainsFunc(messages, isHeld) && (isManaged || s.isOnDatabaseOf(tx)) {
+		return enclosing.ErrOwnClaim
 	}
 	return nil
+}
+
+func (s *Store) isOnDatabaseOf(tx pgx.Tx) bool {
+	ours, theirs := s.pool.Config().ConnConfig, tx.Conn().Config()
+	return ours.Host == theirs.Host && ours.Port == theirs.Port && ours.Database == theirs.Database
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -13,24 +14,36 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/storetest"
+	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
+	"github.com/idem-go/idem/internal/enclosing"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestClaimOfTheWorkAroundItIsRefused(t *testing.T) {
 	a, other := newApp(t), newApp(t)
+	secondDatabase := pgtest.Pool(t, testkit.Postgres.URL(), func(cfg *pgxpool.Config) {
+		cfg.ConnConfig.Database = map[bool]string{false: "postgres", true: "template1"}[cfg.ConnConfig.Database == "postgres"]
+	})
 	id := idem.IDAt("1", "orders")
 	pay := func(ctx context.Context) error { _, err := a.pay(ctx); return err }
 	inner := func(ctx context.Context) error {
 		tx, _ := Tx(ctx, a.pool)
 		_, err := idemstore.Do(ctx, a.Runner, "billing", id, pay)
-		assert.ErrorIs(t, err, errOwnClaim)
+		assert.ErrorIs(t, err, enclosing.ErrOwnClaim)
+		assert.False(t, idem.IsTransient(err), "it would stall its group")
 		_, err = a.First(ctx, tx, "billing", id)
-		assert.ErrorIs(t, err, errOwnClaim)
+		assert.ErrorIs(t, err, enclosing.ErrOwnClaim)
 		_, err = a.FirstBatch(ctx, tx, "billing", []idem.Identity{idem.IDAt("2", "orders"), id})
-		assert.ErrorIs(t, err, errOwnClaim)
+		assert.ErrorIs(t, err, enclosing.ErrOwnClaim)
 		assert.ErrorIs(t, pgx.BeginFunc(ctx, a.pool, func(own pgx.Tx) error {
 			_, err := a.First(ctx, own, "billing", id)
 			return err
-		}), errOwnClaim)
+		}), enclosing.ErrOwnClaim)
+
+		assert.NotErrorIs(t, pgx.BeginFunc(ctx, secondDatabase, func(own pgx.Tx) error {
+			_, err := a.First(ctx, own, "billing", id)
+			return err
+		}), enclosing.ErrOwnClaim)
 
 		ran, err := idemstore.Do(ctx, New(a.pool, WithSchema(other.schema)).InTx(pgx.TxOptions{}), "billing", id, pay)
 		assert.True(t, ran, "in another table")

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -72,6 +73,7 @@ func (tx *managedTx) takeTurn() (late bool, err error) {
 		t.warn(warnRefused, callers())
 		return false, errRowsOpen
 	case t.pg.TxStatus() == statusIdle: // the work has ended the transaction by itself
+		t.misuse = errEnded
 		return false, pgx.ErrTxClosed
 	}
 	if t.use(tx.scope); t.misuse != nil {
@@ -82,9 +84,17 @@ func (tx *managedTx) takeTurn() (late bool, err error) {
 }
 
 // leave ends a call that has returned err.
-func (tx *managedTx) leave(ctx context.Context, err error, next turn) {
+func (tx *managedTx) leave(ctx context.Context, err error) {
 	tx.owner.noteCanceled(ctx, err)
-	tx.owner.setTurn(next)
+	tx.owner.setTurn(turnFree)
+}
+
+// open makes a call whose results keep the turn. It takes the place of leave.
+func (tx *managedTx) open(call func()) {
+	next := turnFree // after a panic
+	defer func() { tx.owner.setTurn(next) }()
+	call()
+	next = turnRows
 }
 
 // noteCanceled forbids the commit if a call's context has ended. If that was before the statement was
@@ -129,19 +139,21 @@ func (s *session) failure() error {
 func (s *session) explain(err error) (explained error, misused bool) {
 	s.mu.Lock()
 	misuse := s.misuse
-	if misuse == nil && s.refused {
+	if misuse == nil && s.refused && (errors.Is(err, context.Canceled) || strings.Contains(err.Error(), errRowsOpen.Error())) {
 		misuse = errRowsOpen
 	}
 	s.mu.Unlock()
 	switch {
 	case misuse == nil && sqlerr.IsAborted(err):
 		return fmt.Errorf("%w: %w", errAborted, err), false
+	case misuse == nil && s.callCanceled.Load() && !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded):
+		return fmt.Errorf("%w, after: %w", err, errCanceled), false
 	case misuse == nil:
 		return err, false
+	case idem.IsTransient(err): // from work that takes each error of the database for an outage
+		return fmt.Errorf("%w; the work's error: %s", misuse, err.Error()), true
 	case !errors.Is(err, misuse):
 		return fmt.Errorf("%w, after: %w", err, misuse), true
-	case idem.IsTransient(err): // from work that takes each error of the database for an outage
-		return misuse, true
 	}
 	return err, true
 }

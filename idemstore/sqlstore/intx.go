@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/idem-go/idem"
@@ -104,7 +103,7 @@ func (r *inTx) Window() time.Duration { return r.window }
 func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
 	switch err := r.checkRun(ctx, keep); {
 	case errors.Is(err, errNested) && r.isHeldAround(ctx, c.ID):
-		return nil, fmt.Errorf("%w; %s", err, ownClaimHint)
+		return nil, errOwnClaim
 	case err != nil:
 		return nil, err
 	case !r.followsConnection() && r.isHeldAround(ctx, c.ID): // SQLite would wait for its busy timeout

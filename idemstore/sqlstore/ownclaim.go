@@ -11,6 +11,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/errkind"
+	"github.com/idem-go/idem/internal/enclosing"
 )
 
 // Work that claims the ID of the claim around it would take itself for a duplicate, or wait for
@@ -18,7 +19,7 @@ import (
 
 const ownClaimHint = "the work around this call has claimed the same ID; remove the inner Do, Once or First, or give it a name of its own"
 
-var errOwnClaim = errkind.New(idem.ErrInvalidOption, "sqlstore: %s", ownClaimHint)
+var errOwnClaim = errkind.New(enclosing.ErrOwnClaim, "sqlstore: %s", ownClaimHint)
 
 // claimedIDs returns a function that makes the set of the IDs that a batch has claimed.
 func claimedIDs(consumer string, messages []idem.Identity, first []bool) func() map[idemstore.ID]bool {

@@ -36,10 +36,19 @@ func (s *txScope) Isolation() sql.IsolationLevel {
 	switch {
 	case s.store.dialect.name == SQLite.name:
 		return sql.LevelSerializable
-	case s.runner.opts == nil || s.runner.opts.Isolation == sql.LevelDefault:
+	case s.hasDefaultLevel():
 		return sql.LevelReadCommitted
 	}
 	return s.runner.opts.Isolation
+}
+
+// HasDefaultSnapshot implements [sqlrun.Run].
+func (s *txScope) HasDefaultSnapshot() bool {
+	return s.store.dialect.name == MySQL.name && s.hasDefaultLevel()
+}
+
+func (s *txScope) hasDefaultLevel() bool {
+	return s.runner.opts == nil || s.runner.opts.Isolation == sql.LevelDefault
 }
 
 // Attach implements [sqlrun.Run].

@@ -18,6 +18,9 @@ type Run interface {
 	Tx() Tx
 	// Isolation returns the level that the transaction is known to have at least.
 	Isolation() sql.IsolationLevel
+	// HasDefaultSnapshot reports whether the transaction has the server's default level on MySQL, at
+	// which all its plain reads see one snapshot.
+	HasDefaultSnapshot() bool
 	// Attach returns the run's Checker. The first call makes it with newChecker.
 	Attach(newChecker func() Checker) Checker
 	// NoteWrite warns if a retry may skip the write that is about to be made with ctx.

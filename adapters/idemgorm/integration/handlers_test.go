@@ -99,6 +99,24 @@ var handlers = []struct {
 		err := c.at(c.outer(), "a").Select("cents").Row().Scan(&cents)
 		return errors.Join(err, c.outer().Exec("INSERT INTO entries VALUES (?, 'c', ?)", c.id, cents).Error)
 	}},
+	{name: "a COMMIT as SQL", refusal: "as SQL would end...call Transaction", handle: func(c call) error {
+		err := c.add(c.outer(), "c")
+		c.outer().Exec("COMMIT") // on the pool it has no effect
+		return err
+	}},
+	{name: "a refusal that the handler takes for an outage", refusal: atOnce, handle: func(c call) error {
+		rows, err := c.openRows()
+		if err != nil {
+			return err
+		}
+		defer rows.Close()
+		return idem.Transient(c.at(c.outer(), "a").Take(&entry{}).Error)
+	}},
+	{name: "a WITH that reads beside a lock", notOn: "SQLite", handle: func(c call) error {
+		return c.outer().Transaction(func(tx *gorm.DB) error {
+			return errors.Join(c.lock(tx), c.outer().Raw("WITH one AS (SELECT 1) SELECT * FROM one").Scan(new(int)).Error)
+		})
+	}},
 	{name: "generics", handle: func(c call) error { return gorm.G[entry](c.orm).Create(c.ctx, &entry{Msg: c.id, Note: "c"}) }},
 	{name: "a scope of the handle", handle: func(c call) error {
 		tenant := c.orm.Where("note = ?", "a").Session(&gorm.Session{})

@@ -272,3 +272,48 @@ func TestAWrapperOfThePoolIsRefused(t *testing.T) {
 	orm.ConnPool = struct{ *sql.DB }{db}
 	require.ErrorContains(t, orm.Use(idemgorm.Plugin{}), "must be a *sql.DB")
 }
+
+func TestAReadOfAnOutdatedSnapshotIsWarnedOf(t *testing.T) {
+	t.Parallel()
+	s := onMariaDB.newService(t, gorm.Config{})
+	c := call{service: s, id: s.seed(t, "account", 1)[0]}
+	read := func(orm *gorm.DB) error { return c.at(orm, "a").Take(&entry{}).Error }
+	duplicate := func(orm *gorm.DB) error { _ = c.add(orm, "a"); return nil }
+	messages := 0
+	warnings := func(opts *sql.TxOptions, steps ...func(*gorm.DB) error) int {
+		messages++
+		require.NoError(t, s.do(t.Context(), opts, fmt.Sprint(messages), func(ctx context.Context) (err error) {
+			for _, step := range steps {
+				err = errors.Join(err, step(s.orm.WithContext(ctx)))
+			}
+			return err
+		}))
+		return len(s.log.Lines("may be stale", "LevelReadCommitted"))
+	}
+	require.Zero(t, warnings(nil, c.lock, read, read))
+	require.Zero(t, warnings(&sql.TxOptions{Isolation: sql.LevelReadCommitted}, read, c.lock, read))
+	require.Equal(t, 1, warnings(nil, read, c.lock, read))
+	require.Equal(t, 2, warnings(nil, read, duplicate, func(orm *gorm.DB) error { return c.debit(orm, "a") }))
+}
+
+// On the pool the helper's second try succeeds. Here the deadlock has ended the whole transaction.
+func TestADeadlockThatAHelperRetriesUsesNoAttempt(t *testing.T) {
+	t.Parallel()
+	s := onMariaDB.newService(t, gorm.Config{})
+	c := call{service: s, id: s.seed(t, "account", 1)[0]}
+	other := s.orm.Begin()
+	defer other.Rollback()
+	require.NoError(t, errors.Join(other.Create(make([]part, 50)).Error, c.debit(other, "b"))) // the larger transaction survives
+	var waits errgroup.Group
+	err := s.do(t.Context(), nil, "1", func(ctx context.Context) error {
+		_ = s.orm.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
+			require.NoError(t, c.debit(tx, "a"))
+			waits.Go(func() error { return c.debit(other, "a") })
+			return c.debit(tx, "b")
+		})
+		return nil
+	})
+	require.NoError(t, waits.Wait())
+	require.ErrorContains(t, err, "Deadlock")
+	require.True(t, idem.IsTransient(err))
+}

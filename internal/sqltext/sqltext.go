@@ -1,0 +1,23 @@
+// Package sqltext guesses from a statement's text whether it writes. Other modules import it, so its
+// API is frozen.
+package sqltext
+
+import (
+	"regexp"
+	"strings"
+)
+
+var (
+	firstWord    = regexp.MustCompile(`^(?:\s+|\(|--[^\n]*\n|/\*(?s:.*?)\*/)*([A-Za-z]*)`)
+	writingWords = regexp.MustCompile(`(?i)[()]\s*(INSERT|UPDATE|DELETE|MERGE)\b`)
+)
+
+// Verb returns the statement's first word in upper case. It skips comments, such as sqlc's.
+func Verb(sql string) string { return strings.ToUpper(firstWord.FindStringSubmatch(sql)[1]) }
+
+// IsRead reports whether sql is a SELECT, or a WITH in which no statement writes. It can't see the
+// writes of a function.
+func IsRead(sql string) bool {
+	verb := Verb(sql)
+	return verb == "SELECT" || verb == "WITH" && !writingWords.MatchString(sql)
+}
