@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261226104357-e086d0657a94
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226110206-d61038bcbb90
+	github.com/idem-go/idem v0.0.0-20261226184638-12970ae39d8c
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226184638-12970ae39d8c
 	gorm.io/gorm v1.31.2
 )
 

@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261226104357-e086d0657a94
+require github.com/idem-go/idem v0.0.0-20261226184638-12970ae39d8c
