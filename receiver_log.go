@@ -70,7 +70,8 @@ func (l *reporter) runEnded(r *run, s situation) {
 	if r.took > slowRun {
 		l.log(throttled(&l.limits.slow, slog.LevelWarn), "idem: a handler ran for over a minute", slog.Duration("duration", r.took))
 	}
-	if s.lost && !s.settled && !s.stopping {
+	settlesInGrace := s.inGrace && (s.outcome == Ack || s.outcome == Postpone || s.rejected)
+	if s.lost && !s.settled && !s.stopping && !settlesInGrace {
 		l.log(throttled(&l.limits.lost, slog.LevelWarn), "idem: the delivery was lost while its handler ran; the broker delivers the message again",
 			slog.Duration("duration", r.took), slog.Any("error", r.err))
 	}

@@ -60,6 +60,10 @@ func (h hooks) OnBrokerRead(broker kgo.BrokerMetadata, key int16, _ int, _, _ ti
 	}
 }
 
+func (h hooks) OnBrokerThrottle(_ kgo.BrokerMetadata, pause time.Duration, _ bool) {
+	h.source.health.throttled(pause)
+}
+
 func (s *Source) setClient(client *kgo.Client) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

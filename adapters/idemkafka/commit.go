@@ -1,6 +1,7 @@
 package idemkafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -16,8 +17,8 @@ import (
 )
 
 const (
-	commitEvery   = 100 * time.Millisecond
-	commitTimeout = 10 * time.Second
+	defaultCommitInterval = 100 * time.Millisecond
+	commitTimeout         = 10 * time.Second
 	// lastCommitAttempts is for errors that the client doesn't retry itself. The group waits.
 	lastCommitAttempts = 4
 )
@@ -26,18 +27,43 @@ const (
 func (s *Source) keepCommitting() {
 	ctx := s.client.Context()
 	for more := true; more; {
-		pause := commitEvery
-		if err := s.commit(ctx); err != nil && ctx.Err() == nil {
-			if s.commitWarnings.Allow(adapter.LogInterval) {
-				s.log(slog.LevelWarn, "idemkafka: a commit has failed, it will be repeated", "error", err)
-			}
-			pause = time.Second
+		select {
+		case <-s.urgent: // this commit has that change
+		default:
 		}
-		open := backoff.Sleep(ctx, pause)
+		err := s.commit(ctx)
+		if err != nil && ctx.Err() == nil && s.commitWarnings.Allow(adapter.LogInterval) {
+			s.log(slog.LevelWarn, "idemkafka: a commit has failed, it will be repeated", "error", err)
+		}
+		if err != nil {
+			backoff.Sleep(ctx, time.Second)
+		} else {
+			s.awaitNextCommit(ctx)
+		}
 		s.mu.Lock()
-		more = open && slices.ContainsFunc(s.assigned, (*partition).hasChanges)
+		more = ctx.Err() == nil && slices.ContainsFunc(s.assigned, (*partition).hasChanges)
 		s.committing = more
 		s.mu.Unlock()
+	}
+}
+
+// awaitNextCommit waits for the interval. An urgent change cuts that short, to the default.
+func (s *Source) awaitNextCommit(ctx context.Context) {
+	interval := time.NewTimer(s.commitInterval)
+	defer interval.Stop()
+	backoff.Sleep(ctx, min(s.commitInterval, defaultCommitInterval))
+	select {
+	case <-interval.C:
+	case <-s.urgent:
+	case <-ctx.Done():
+	}
+}
+
+// commitSoon makes the next commit urgent.
+func (s *Source) commitSoon() {
+	select {
+	case s.urgent <- struct{}{}:
+	default:
 	}
 }
 
@@ -49,7 +75,7 @@ func (s *Source) lastCommit() error {
 		if err == nil || attempt == lastCommitAttempts || time.Since(start) >= commitTimeout {
 			return err
 		}
-		time.Sleep(commitEvery)
+		time.Sleep(defaultCommitInterval)
 	}
 }
 
@@ -79,24 +105,78 @@ func (s *Source) halveMetadata() bool {
 
 // sendCommit makes one request. If a part of it fails, the next one has all of it again.
 func (s *Source) sendCommit(ctx context.Context) error {
-	var places []*kgo.Record // the client wants records, fill sets the offsets
+	offsets := make(map[string]map[int32]kgo.EpochOffset) // fill sets their values
+	var partitions []*partition
 	s.mu.Lock()
 	for _, p := range s.assigned {
-		if p.hasChanges() {
-			places = append(places, &kgo.Record{Topic: p.topic, Partition: p.number})
+		if !p.hasChanges() {
+			continue
 		}
+		if offsets[p.topic] == nil {
+			offsets[p.topic] = make(map[int32]kgo.EpochOffset)
+		}
+		offsets[p.topic][p.number] = kgo.EpochOffset{}
+		partitions = append(partitions, p)
 	}
 	s.mu.Unlock()
-	err := s.client.CommitRecords(kgo.PreCommitFnContext(ctx, s.fill), places...)
+	var err error
+	s.client.CommitOffsetsSync(kgo.PreCommitFnContext(ctx, s.fill), offsets,
+		func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse, requestErr error) {
+			if err = requestErr; err == nil {
+				err = s.readCommitResponse(resp)
+			}
+		})
 	if err == nil {
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, r := range places {
-		s.partitions[place{r.Topic, r.Partition}].changed = true
+	for _, p := range partitions {
+		p.changed = true
 	}
 	return err
+}
+
+// readCommitResponse returns the first error of a partition. It casts doubt on the topics that are missing.
+func (s *Source) readCommitResponse(resp *kmsg.OffsetCommitResponse) (first error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, t := range resp.Topics {
+		missing := false
+		for _, result := range t.Partitions {
+			err := kerr.ErrorForCode(result.ErrorCode)
+			first, missing = cmp.Or(first, err), missing || isMissingTopic(err)
+		}
+		for _, p := range s.assigned {
+			named := p.topic == t.Topic || t.Topic == "" && p.log.topic == t.TopicID
+			p.inDoubt = p.inDoubt || missing && named && p.begun
+		}
+	}
+	return first
+}
+
+// checkTopics lets a partition be committed only while its topic has the ID that its records came from.
+// On Kafka 4.1 and older a commit goes by name, and so would count for a successor.
+func (s *Source) checkTopics(resp *kmsg.MetadataResponse) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, t := range resp.Topics {
+		err := kerr.ErrorForCode(t.ErrorCode)
+		if t.Topic == nil || err != nil && !isMissingTopic(err) {
+			continue
+		}
+		for _, p := range s.assigned {
+			if p.begun && p.topic == *t.Topic {
+				hasIDs := p.log.topic != [16]byte{} && t.TopicID != [16]byte{}
+				p.inDoubt = err != nil || hasIDs && p.log.topic != t.TopicID
+				s.update(p)
+			}
+		}
+	}
+}
+
+func isMissingTopic(err error) bool {
+	return errors.Is(err, kerr.UnknownTopicOrPartition) || errors.Is(err, kerr.UnknownTopicID)
 }
 
 // fill writes offsets and metadata into a request. The client calls it when the request's turn

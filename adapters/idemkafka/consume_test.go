@@ -102,7 +102,7 @@ func TestFailingRecordsFillOnlyTheShareOfTheirPartition(t *testing.T) {
 		}
 		testkit.Eventually(t, "the share of partition 0 is to run", func() bool { return len(failing.Items()) >= share })
 		assert.ElementsMatch(t, ids("p0-", share), failing.Items())
-		assert.Negative(t, c.committed(0).Offset)
+		c.waitForCommit(0, 0)
 	})
 }
 
@@ -139,6 +139,24 @@ func TestReadingAheadFollowsMaxUnsettled(t *testing.T) {
 		m := c.join()
 		m.consume(&Receiver{MaxUnsettled: 2, Backoff: anHour, Handle: func(context.Context, *Delivery) error { return errHandler }})
 		testkit.Eventually(t, "the partition is to be paused", func() bool { return len(m.client.PauseFetchPartitions(nil)) == 1 })
+	})
+}
+
+func TestLargeRecordsKeepAllWorkersBusy(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		for _, id := range ids("", 16) {
+			r := withID(id, make([]byte, 300_000))
+			r.Key = []byte(id)
+			c.write(r)
+		}
+		var running runs
+		c.run(c.opts(), &Receiver{Group: ByKey, Drain: time.Millisecond, Handle: func(ctx context.Context, d *Delivery) error {
+			running.add(idOf(d))
+			<-ctx.Done()
+			return nil
+		}})
+		testkit.Eventually(t, "all 16 workers are to run", func() bool { return len(running.Items()) == 16 })
 	})
 }
 
@@ -300,7 +318,7 @@ func TestAPartitionThatWaitsForItsHandlersIsNotFetchedFurther(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c, runs, block := newCluster(t, 2), runs{}, make(chan struct{})
 		m := c.join()
-		m.maxAhead = 200_000
+		m.maxBytes = 200_000
 		c.produce(0, "", "first")
 		m.consume(&Receiver{Handle: func(_ context.Context, d *Delivery) error {
 			if idOf(d) == "first" {

@@ -158,7 +158,7 @@ func (d *Delivery) isLost() bool {
 // isOut reports whether the record is still this delivery's to settle. Locked.
 func (d *Delivery) isOut() bool { return d.part.index(d) >= 0 }
 
-// Ack settles the record. It is committed within 100 ms, or when the client is closed.
+// Ack settles the record. It is committed within the interval of [WithCommitInterval], or when the client is closed.
 func (d *Delivery) Ack(context.Context) error { return d.settle(idem.Ack) }
 
 // settle settles the record for good. If the partition has been taken away, that is remembered
@@ -173,7 +173,9 @@ func (d *Delivery) settle(o idem.Outcome) error {
 	d.outcome = o
 	out := d.isOut()
 	if out || d.log == p.log {
-		p.settle(d)
+		if p.settle(d); o == idem.Reject { // Quarantine removes a record's marks once it is rejected
+			s.commitSoon()
+		}
 		s.update(p)
 	}
 	if !out {

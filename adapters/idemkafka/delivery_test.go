@@ -230,7 +230,7 @@ func TestAClientThatIsSetBackIsAnError(t *testing.T) {
 		m.client.SetOffsets(map[string]map[int32]kgo.EpochOffset{topic: {0: {Epoch: -1, Offset: 6}}})
 		testkit.Eventually(t, "the source is to notice", func() bool { m.mu.Lock(); defer m.mu.Unlock(); return m.err != nil })
 		_, err := m.Next(t.Context())
-		require.EqualError(t, err, "idemkafka: orders/0 went back from offset 10 to 6")
+		require.ErrorContains(t, err, "idemkafka: orders/0 went back from offset 10 to 6")
 	})
 }
 
@@ -238,7 +238,7 @@ func TestAPartitionThatComesBackIsFetched(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c := newCluster(t, 2)
 		one := c.join()
-		one.maxAhead = 1000
+		one.maxBytes = 1000
 		c.produce(0, "", ids("a", 50)...)
 		c.produce(1, "", ids("b", 50)...)
 		d := one.next()

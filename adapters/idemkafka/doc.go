@@ -19,9 +19,9 @@
 //
 // # Memory
 //
-// Besides its unsettled records, a consumer reads ahead 64 KiB for each of Receiver.MaxUnsettled,
-// and at most 64 MiB. Fetches under way come on top: see kgo.FetchMaxBytes and
-// kgo.FetchMaxPartitionBytes, which count compressed bytes.
+// A consumer holds 64 KiB for each of Receiver.MaxUnsettled, and at most 64 MiB. Half of that is for
+// reading ahead, and half for unsettled records, though each partition may have 1 MiB of those. Fetches
+// under way come on top: see kgo.FetchMaxBytes and kgo.FetchMaxPartitionBytes, which count compressed bytes.
 //
 // # Noticing an outage
 //

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -14,8 +15,8 @@ import (
 const (
 	// pollBackoff follows a poll that had only errors, which the client may repeat without a pause.
 	pollBackoff = 50 * time.Millisecond
-	// aheadPerRecord turns MaxUnsettled into a bound for reading ahead: Kafka fetches by size.
-	aheadPerRecord = 64 << 10
+	// bytesPerRecord turns MaxUnsettled into a bound on memory: Kafka fetches by size.
+	bytesPerRecord = 64 << 10
 )
 
 // poll takes over what the client fetches, until the source fails, as it does when the client is
@@ -36,33 +37,55 @@ func (s *Source) poll() {
 }
 
 func (s *Source) takeOver(t kgo.FetchTopic) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	for _, fetched := range t.Partitions {
-		if p := s.partitions[place{t.Topic, fetched.Partition}]; len(fetched.Records) > 0 {
-			s.add(p, t.TopicID, fetched.Records)
+		if len(fetched.Records) == 0 {
+			continue
+		}
+		s.mu.Lock()
+		p := s.partitions[place{t.Topic, fetched.Partition}]
+		warning := s.add(p, t.TopicID, fetched.Records)
+		s.mu.Unlock()
+		if warning != "" {
+			s.log(slog.LevelWarn, warning, "partition", p.name, "offset", fetched.Records[0].Offset)
 		}
 	}
 }
 
-// add gives records to their partition. Locked.
-func (s *Source) add(p *partition, topic [16]byte, records []*kgo.Record) {
-	first := records[0].Offset
-	if !p.begun {
+const (
+	warnOtherTopic = "idemkafka: the group's commit was made for another topic of this name; " +
+		"if the topic was recreated, reset the group's offsets, or its first records are skipped; " +
+		"if it is a mirror, default ids may equal those of other records, so use the producer's ids"
+	warnLogCut = "idemkafka: an unclean election has cut the log, and the partition goes on from there"
+)
+
+// add gives records to their partition, and may return a warning. Locked.
+func (s *Source) add(p *partition, topic [16]byte, records []*kgo.Record) (warning string) {
+	switch first := records[0]; {
+	case !p.begun:
 		commit, ok := s.commits[place{string(topic[:]), p.number}]
 		if !ok {
 			commit = s.commits[p.place]
 		}
-		p.begin(topic, first, commit.Offset, *cmp.Or(commit.Metadata, new(string)))
-	}
-	if first < p.next { // an unclean election has cut the log, or somebody has set the client back
-		s.fail(fmt.Errorf("idemkafka: %s/%d went back from offset %d to %d", p.topic, p.number, p.next, first))
-		records = nil
+		metadata := *cmp.Or(commit.Metadata, new(string))
+		if isOfAnotherTopic(metadata, topic) { // starting over would be wrong on a mirror
+			warning = warnOtherTopic
+		}
+		if p.begin(topic, first.Offset, commit.Offset, metadata); p.changed {
+			s.commitSoon()
+		}
+	case first.Offset >= p.next:
+	case first.LeaderEpoch > p.log.epoch:
+		warning = warnLogCut
+	default:
+		s.fail(fmt.Errorf("idemkafka: %s went back from offset %d to %d: the topic was recreated, or the client was set back",
+			p.name, p.next, first.Offset))
+		return ""
 	}
 	for _, r := range records {
 		p.add(s, r)
 	}
 	s.update(p)
+	return warning
 }
 
 // update is called when p has got records, or some were settled. Locked.
@@ -75,10 +98,10 @@ func (s *Source) update(p *partition) {
 	s.signal()
 }
 
-// throttle pauses the fetching of a partition that has its part of readAhead, and resumes it when
+// throttle pauses the fetching of a partition that has its part of the memory for reading ahead, and resumes it when
 // half of that is handed out. Locked.
 func (s *Source) throttle(p *partition) {
-	ahead, limit := p.queuedBytes, s.readAhead()/max(1, len(s.assigned))
+	ahead, limit := p.queuedBytes, s.memory()/2/max(1, len(s.assigned))
 	if !p.paused && ahead >= limit {
 		p.paused = true
 		s.client.PauseFetchPartitions(map[string][]int32{p.topic: {p.number}})
@@ -88,10 +111,11 @@ func (s *Source) throttle(p *partition) {
 	}
 }
 
-// readAhead returns how many bytes of records may wait to be handed out. Locked.
-func (s *Source) readAhead() int {
-	if s.maxUnsettled < s.maxAhead/aheadPerRecord {
-		return s.maxUnsettled * aheadPerRecord
+// memory returns how many bytes of records the source holds: half of them wait to be handed out, and
+// half are unsettled. Locked.
+func (s *Source) memory() int {
+	if s.maxUnsettled < s.maxBytes/bytesPerRecord {
+		return s.maxUnsettled * bytesPerRecord
 	}
-	return s.maxAhead
+	return s.maxBytes
 }

@@ -122,7 +122,7 @@ func TestMembersThatShareAGuardHandleARecordOnce(t *testing.T) {
 		testkit.Eventually(t, "the first member is to handle records", func() bool { return len(runs.Items()) >= 10 })
 		wires.refuse()
 		close(cut)
-		assert.Negative(t, c.committed(0).Offset)
+		assert.LessOrEqual(t, c.committed(0).Offset, int64(0))
 
 		c.join().consume(&Receiver{Guard: sharedGuard(), Handle: runs.handle})
 		c.waitForCommit(0, 100)
@@ -173,13 +173,15 @@ func TestARebalanceWaitsForRunningHandlers(t *testing.T) {
 		c.produce(1, "", "b", "behind b")
 		one := c.join()
 		one.revokeWait = testkit.Patience
-		one.consume(&Receiver{Handle: func(_ context.Context, d *Delivery) error {
+		log := &testkit.Log{}
+		r := &Receiver{Logger: warnings(log), Handle: func(_ context.Context, d *Delivery) error {
 			if first.add(idOf(d)); d.offset() == 0 {
 				entered <- struct{}{}
 				<-release
 			}
 			return nil
-		}})
+		}}
+		testkit.Start(t, func(ctx context.Context) error { return r.Consume(ctx, 16, one.Next) })
 		<-entered
 		<-entered
 		two := c.join() // with a guard of its own, as in another process
@@ -191,6 +193,7 @@ func TestARebalanceWaitsForRunningHandlers(t *testing.T) {
 		c.waitForCommit(1, 2)
 		assert.ElementsMatch(t, []string{"a", "b", "behind a", "behind b"}, append(first.Items(), second.Items()...))
 		assert.Len(t, second.Items(), 1, "the record that hadn't begun")
+		assert.Empty(t, log.Lines("was lost"), "the record that has run doesn't come again")
 	})
 }
 
@@ -292,7 +295,9 @@ func TestATopicThatIsMadeAnewNeedsANewClient(t *testing.T) {
 		c.waitForCommit(0, 5)
 		require.NoError(t, c.DeleteTopic(topic))
 		require.NoError(t, c.CreateTopic(topic, 1, nil))
-		require.ErrorIs(t, <-ended, kerr.UnknownTopicID)
+		err := <-ended
+		require.ErrorIs(t, err, kerr.UnknownTopicID)
+		require.ErrorContains(t, err, "orders/0: the topic was deleted")
 		m.client.Close()
 		c.producer = c.client(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DefaultProduceTopic(topic))
 		c.produce(0, "", ids("new", 7)...)

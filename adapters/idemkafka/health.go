@@ -52,6 +52,7 @@ type health struct {
 	lastSuccess time.Time         // when records or an assignment came
 	failedPoll  attempt           // the latest since then
 	lastConnect attempt           // to any broker
+	throttleEnd time.Time         // of the longest pause that a broker has imposed
 	connects    map[int32]attempt // the latest to each broker
 }
 
@@ -123,6 +124,21 @@ func (h *health) recentPollError() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.failedPoll.recentError()
+}
+
+// throttled records that a broker doesn't respond for a while, since the client is over its quota.
+func (h *health) throttled(pause time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if end := time.Now().Add(pause); end.After(h.throttleEnd) {
+		h.throttleEnd = end
+	}
+}
+
+func (h *health) throttledSince(t time.Time) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.throttleEnd.After(t)
 }
 
 // connected records the result of dialing a broker and authenticating with it.
@@ -199,6 +215,9 @@ func (s *Source) report(topic string, partition int32, cause error) {
 		what = fmt.Sprintf("%s/%d", topic, partition)
 	}
 	err := fmt.Errorf("idemkafka: consuming %s: %w", what, needs("Read", cause))
+	if errors.Is(cause, kerr.UnknownTopicID) {
+		err = fmt.Errorf("idemkafka: consuming %s: the topic was deleted, and perhaps made again; only a new client can go on: %w", what, cause)
+	}
 	_, dataLoss := errors.AsType[*kgo.ErrDataLoss](cause)
 	switch {
 	case s.health.isFatal(cause):

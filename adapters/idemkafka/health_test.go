@@ -115,6 +115,22 @@ func TestOneMissingTopicOfTwoIsOnlyLogged(t *testing.T) {
 	})
 }
 
+func TestAQuotaIsNoOutage(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c, log := newCluster(t, 1), &testkit.Log{}
+		r := &Receiver{Handle: succeed, Logger: warnings(log)}
+		wires := &wires{c: c}
+		m := c.joinWith([]kgo.Opt{wires.dialer()}, WithLogger(warnings(log)))
+		m.consume(r)
+		testkit.Eventually(t, "the member is to be ready", func() bool { return r.Status().Consuming })
+		hooks{m.Source}.OnBrokerThrottle(kgo.BrokerMetadata{}, 20*time.Second, true)
+		defer wires.hang()() // as a broker mutes the connection
+		log.Await(t, "consumer_byte_rate")
+		assert.True(t, r.Status().Consuming)
+		testkit.Eventually(t, "a broker that hangs for longer is to be an outage", func() bool { return !r.Status().Consuming })
+	})
+}
+
 func TestAMemberWithoutPartitionsIsHealthy(t *testing.T) {
 	simulateEach(t, map[string][]kgo.Opt{"classic": nil, "server side": {kgo.ServerSideBalancer()}}, func(t *testing.T, opts []kgo.Opt) {
 		c := newCluster(t, 1)

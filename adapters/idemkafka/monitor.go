@@ -26,6 +26,8 @@ const (
 	joinGrace = 10 * time.Second
 )
 
+var errQuota = errors.New("the brokers delay the client, since it exceeds a quota such as consumer_byte_rate")
+
 // monitor probes the cluster until the source fails or its client is closed. The client retries
 // connections and missing topics silently, so that a poll can't tell them from an idle topic.
 func (s *Source) monitor() {
@@ -39,6 +41,9 @@ func (s *Source) monitor() {
 			return
 		case err == nil:
 			delay = m.probeSucceeded()
+		case errors.Is(err, context.DeadlineExceeded) && s.health.throttledSince(since):
+			s.warn("topic", s.topics, "error", errQuota)
+			delay = probeInterval
 		default:
 			delay = m.probeFailed(err, s.health.succeededSince(since))
 		}
@@ -108,6 +113,7 @@ func (s *Source) probe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.checkTopics(resp)
 	if len(topics) == 0 && !s.brokerMatchesTopics() {
 		return fmt.Errorf("no topic matches %q", s.topics)
 	}

@@ -47,6 +47,20 @@ func WithRebalanceWait(wait time.Duration) Option {
 	}
 }
 
+// WithCommitInterval sets how long a handled record may wait for its commit. The default is 100 ms.
+// A longer interval writes less to __consumer_offsets, but more records come again after a crash.
+// An inbox or a shared guard skips those.
+//
+// A rejection, a partition's first offset, and the commit before a rebalance or a stop don't wait for it.
+func WithCommitInterval(d time.Duration) Option {
+	return func(s *Source) {
+		if d <= 0 {
+			s.err = invalid("WithCommitInterval(%v): must be greater than 0", d)
+		}
+		s.commitInterval = d
+	}
+}
+
 // WithLogger sets the logger. The default, also for nil, is the receiver's with [Run], and
 // slog.Default() with [New].
 func WithLogger(logger *slog.Logger) Option {

@@ -30,6 +30,7 @@ type assignment struct {
 	begun    bool // records have come since then
 	closing  bool // it is being taken away: what doesn't run yet is lost
 	changed  bool // there is something to commit
+	inDoubt  bool // its topic may have been deleted, so a commit could reach a successor of that name
 
 	next       int64 // the offset after the last record that has come
 	markersEnd int64 // the offset after the last transaction marker that has come
@@ -51,14 +52,17 @@ func newPartition(at place) *partition {
 // begin is called before the first record of an assignment is added. What the source remembers
 // counts only if the group's commit is a source's, for the same log. Otherwise the group may have
 // been set back.
+//
+// The first offset is committed, even if its record keeps failing. Without that, a group that starts
+// at the end would start at a later end after a restart.
 func (p *partition) begin(topic [16]byte, first, committed int64, metadata string) {
-	p.begun, p.next = true, first
+	p.begun, p.next, p.changed = true, first, first != committed
 	theirs, ok := parse(metadata, topic, committed)
 	if !ok || first < committed {
 		p.progress = progress{logID{topic, -1}, offsets{{0, first}}}
 		return
 	}
-	p.next = committed
+	theirs.settled = theirs.settled.add(span{0, first})
 	if p.log == theirs.log {
 		for _, s := range p.settled {
 			theirs.settled = theirs.settled.add(s)
@@ -70,8 +74,7 @@ func (p *partition) begin(topic [16]byte, first, committed int64, metadata strin
 // add takes a record that the client has fetched.
 func (p *partition) add(s *Source, r *kgo.Record) {
 	if r.LeaderEpoch > p.log.epoch {
-		p.log.epoch = r.LeaderEpoch
-		p.settled = p.settled.until(max(r.Offset, p.end()))
+		p.cut(r)
 	}
 	if r.Attrs.IsControl() {
 		p.markersEnd = r.Offset + 1
@@ -86,6 +89,23 @@ func (p *partition) add(s *Source, r *kgo.Record) {
 	p.queue = append(p.queue, d)
 	p.queuedBytes += d.size()
 	p.advance()
+}
+
+// cut is called with the first record of a later leader epoch. What is known of its offset and of
+// later ones is about records that an unclean election has removed from the log.
+func (p *partition) cut(r *kgo.Record) {
+	p.changed = p.changed || r.Offset < p.end()
+	p.log.epoch, p.settled = r.LeaderEpoch, p.settled.until(r.Offset)
+	p.next, p.markersEnd = min(p.next, r.Offset), min(p.markersEnd, r.Offset)
+	for n := len(p.queue) - 1; n >= 0 && p.queue[n].offset() >= r.Offset; n-- {
+		p.queuedBytes -= p.queue[n].size()
+		p.queue = slices.Delete(p.queue, n, n+1)
+	}
+	for n := len(p.out) - 1; n >= 0 && p.out[n].offset() >= r.Offset; n-- {
+		p.out[n].waitCtx.End()
+		p.out[n].runCtx.End()
+		p.remove(n)
+	}
 }
 
 // advance passes what needs no handler: records that were settled in an earlier assignment, and
@@ -116,32 +136,37 @@ func (p *partition) markSettled(s span) {
 func (p *partition) settle(d *Delivery) {
 	p.markSettled(d.span)
 	if i, ok := p.search(d.offset()); ok {
-		current := p.out[i]
-		if current != d {
+		if current := p.out[i]; current != d {
 			p.markSettled(current.span)
 			current.waitCtx.End()
 		}
-		if !current.taken {
-			p.requeued--
-		}
-		p.outBytes -= current.size()
-		copy(p.out[1:], p.out[:i]) // as a rule, few are before it
-		p.out[0], p.out = nil, p.out[1:]
+		p.remove(i)
 	}
 	p.advance()
 }
 
-func (p *partition) hasChanges() bool { return p.begun && p.changed }
+// remove takes a delivery from out.
+func (p *partition) remove(i int) {
+	if !p.out[i].taken {
+		p.requeued--
+	}
+	p.outBytes -= p.out[i].size()
+	copy(p.out[1:], p.out[:i]) // as a rule, few are before it
+	p.out[0], p.out = nil, p.out[1:]
+}
+
+func (p *partition) hasChanges() bool { return p.begun && p.changed && !p.inDoubt }
 
 // share bounds what one partition hands out.
 type share struct {
 	records  int // that are unsettled
+	bytes    int // of those records; a larger record goes alone
 	metadata int // bytes in a commit
 }
 
 const (
-	// maxBytes bounds the unsettled records of a partition. A larger record goes alone.
-	maxBytes = 1 << 20
+	// minShareBytes is a partition's share of bytes however many partitions there are.
+	minShareBytes = 1 << 20
 	// denseWindow is how many consecutive records fit into Kafka's default of 4,096 bytes of
 	// metadata, in whatever order they are settled.
 	denseWindow = 1000
@@ -154,7 +179,7 @@ func (p *partition) isBlocked(s share) bool {
 		return false
 	}
 	next := p.queue[0]
-	if len(p.out) >= s.records || p.outBytes+next.size() > maxBytes {
+	if len(p.out) >= s.records || p.outBytes+next.size() > s.bytes {
 		return true
 	}
 	farAhead := next.arrival-p.out[0].arrival >= denseWindow

@@ -30,7 +30,9 @@ func fetch(p *partition, epoch int32, offsets ...int64) {
 	}
 }
 
-func upTo(records int) share { return share{records: records, metadata: maxMetadata} }
+func upTo(records int) share {
+	return share{records: records, bytes: minShareBytes, metadata: maxMetadata}
+}
 
 // takeAll hands out what there is.
 func takeAll(p *partition, records int) (offsets []int64, deliveries map[int64]*Delivery) {
@@ -93,7 +95,7 @@ func TestAPartitionStopsBeforeItsMetadataOverflows(t *testing.T) {
 func TestAtMostAMebibyteIsHandedOut(t *testing.T) {
 	p := assign(&partition{}, nil, 0)
 	for i := range int64(5) {
-		p.add(nil, &kgo.Record{Offset: 1 + i, Value: make([]byte, maxBytes/3)})
+		p.add(nil, &kgo.Record{Offset: 1 + i, Value: make([]byte, minShareBytes/3)})
 	}
 	offsets, out := takeAll(p, 1000)
 	require.Equal(t, []int64{0, 1, 2}, offsets)
@@ -104,7 +106,7 @@ func TestAtMostAMebibyteIsHandedOut(t *testing.T) {
 
 	p = assign(&partition{}, nil, 0)
 	p.settle(p.take(upTo(1000)))
-	p.add(nil, &kgo.Record{Offset: 1, Value: make([]byte, 2*maxBytes)})
+	p.add(nil, &kgo.Record{Offset: 1, Value: make([]byte, 2*minShareBytes)})
 	assert.NotNil(t, p.take(upTo(1000)), "a larger record goes alone")
 }
 
@@ -112,7 +114,7 @@ func TestGapsCountAsSettledWithTheNextRecord(t *testing.T) {
 	p := assign(&partition{}, &progress{logID{aTopic, 1}, offsets{{0, 3}}}, 5, 9, 20)
 	_, out := takeAll(p, 10)
 	p.settle(out[9])
-	assert.Equal(t, offsets{{0, 3}, {6, 10}}, p.settled)
+	assert.Equal(t, offsets{{0, 5}, {6, 10}}, p.settled)
 	p.settle(out[5])
 	assert.Equal(t, int64(10), p.end())
 	p.settle(out[20])
@@ -166,6 +168,44 @@ func TestWhatIsRememberedEndsWithTheLog(t *testing.T) {
 			assert.Equal(t, tt.want, got)
 		})
 	}
+}
+
+// Record 50 fails while 51 to 199 finish. Then an election cuts the log at 100.
+func TestRecordsAfterACutRun(t *testing.T) {
+	for name, cutAt := range map[string]int64{"in the middle": 100, "at the start": 0} {
+		t.Run(name, func(t *testing.T) {
+			p := assign(&partition{}, &progress{logID{aTopic, 1}, offsets{{0, 50}, {51, 200}}}, 50, 51)
+			p.settle(p.take(upTo(10)))
+			require.EqualValues(t, 200, p.end())
+			p.changed = false
+			fetch(p, 2, cutAt, cutAt+1)
+			got, _ := takeAll(p, 10)
+			assert.Equal(t, []int64{cutAt, cutAt + 1}, got)
+			assert.Equal(t, cutAt, p.end())
+			assert.True(t, p.hasChanges())
+		})
+	}
+}
+
+func TestACutTakesTheRecordsThatTheLogHasLost(t *testing.T) {
+	s, err := newSource(nil, nil)
+	require.NoError(t, err)
+	s.committing = true // it has no client
+	p := assign(&partition{}, nil, 0, 1, 2, 3, 4, 5)
+	_, out := takeAll(p, 4)
+	p.takeBack(out[3])
+	assert.Equal(t, warnLogCut, s.add(p, aTopic, []*kgo.Record{{Offset: 2, LeaderEpoch: 2}, {Offset: 3, LeaderEpoch: 2}}))
+	require.NoError(t, s.err)
+	assert.GreaterOrEqual(t, p.index(out[1]), 0, "the log still has it")
+	out[2].source = s
+	require.ErrorIs(t, out[2].Ack(t.Context()), errLost)
+	again, fresh := takeAll(p, 10)
+	assert.Equal(t, []int64{2, 3}, again)
+	for _, d := range []*Delivery{out[0], out[1], fresh[2], fresh[3]} {
+		p.settle(d)
+	}
+	assert.Equal(t, offsets{{0, 4}}, p.settled)
+	assert.Zero(t, p.outBytes+p.queuedBytes+p.requeued)
 }
 
 func TestACommitBehindTheEndOfTheLogIsVoid(t *testing.T) {

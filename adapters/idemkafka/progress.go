@@ -78,6 +78,13 @@ func parse(metadata string, topic [16]byte, offset int64) (progress, bool) {
 	return p, true
 }
 
+// isOfAnotherTopic reports whether a source has committed the metadata for a topic with another ID.
+func isOfAnotherTopic(metadata string, topic [16]byte) bool {
+	const unknown = "idem1 00000000000000000000000000000000 " // as brokers before Kafka 2.8 have it
+	return topic != [16]byte{} && strings.HasPrefix(metadata, "idem1 ") &&
+		!strings.HasPrefix(metadata, unknown) && !strings.HasPrefix(metadata, fmt.Sprintf("idem1 %x ", topic))
+}
+
 // offsets is a set of offsets: spans in order, with gaps between them.
 type offsets []span
 
@@ -105,10 +112,10 @@ func (o offsets) add(s span) offsets {
 	return slices.Replace(o, first, last, s)
 }
 
-// until returns the offsets before end.
+// until returns the offsets before end. A span that begins at 0 stays, even if it is then empty.
 func (o offsets) until(end int64) offsets {
 	i := o.search(end)
-	if i == len(o) || o[i].from >= end {
+	if i == len(o) || o[i].from >= max(end, 1) {
 		return o[:i]
 	}
 	return append(o[:i], span{o[i].from, end})

@@ -99,7 +99,7 @@ func TestARejectionWaitsForAMissingTopic(t *testing.T) {
 		r.Logger = warnings(log)
 		c.run(c.opts(), r, WithDeadLetterTopic("late"))
 		log.Await(t, "UNKNOWN_TOPIC")
-		assert.Negative(t, c.committed(0).Offset)
+		c.waitForCommit(0, 0)
 		require.NoError(t, c.CreateTopic("late", 1, nil))
 		c.waitForCommit(0, 1)
 		assert.Equal(t, 1, runs.of("a"))

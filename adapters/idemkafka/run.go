@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -37,6 +38,9 @@ func Run(ctx context.Context, clientOpts []kgo.Opt, r *Receiver, workers int, op
 	}
 	s.logger = cmp.Or(s.logger, r.Logger)
 
+	if hasShareGroup(clientOpts) {
+		return invalid("Run needs kgo.ConsumerGroup; for kgo.ShareGroup, call idemstore.Do in your own loop, as docs/own-client.md shows")
+	}
 	clientCtx, abort := context.WithCancel(context.WithoutCancel(ctx)) // outlives ctx, for the last commit
 	defer abort()
 	client, err := kgo.NewClient(append(slices.Concat(fetchOpts(), clientOpts, s.requiredOpts()), kgo.WithContext(clientCtx))...)
@@ -48,6 +52,12 @@ func Run(ctx context.Context, clientOpts []kgo.Opt, r *Receiver, workers int, op
 		return invalid("the client's options name no topic: add kgo.ConsumeTopics")
 	}
 	return r.Consume(ctx, workers, s.Next)
+}
+
+// hasShareGroup asks the client's validation, since options can't be read before a client is made.
+func hasShareGroup(clientOpts []kgo.Opt) bool {
+	err := kgo.ValidateOpts(append(slices.Clip(clientOpts), kgo.ConsumerGroup("any"))...)
+	return err != nil && strings.Contains(err.Error(), "ShareGroup")
 }
 
 // closeClient commits and leaves the group. A handler that still runs has had the receiver's

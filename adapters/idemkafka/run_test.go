@@ -95,6 +95,8 @@ func TestRunRefusesWrongUse(t *testing.T) {
 		for text, err := range map[string]error{
 			"WithRebalanceWait(-1s)":   Run(ctx, c.opts(), r, 1, WithRebalanceWait(-time.Second)),
 			"group was not specified":  Run(ctx, c.opts(kgo.ConsumerGroup("")), r, 1),
+			"WithCommitInterval(0s)":   Run(ctx, c.opts(), r, 1, WithCommitInterval(0)),
+			"docs/own-client.md":       Run(ctx, c.opts(kgo.ConsumerGroup(""), kgo.ShareGroup(group)), r, 1),
 			"name no topic":            Run(ctx, c.opts(kgo.ConsumeTopics()), r, 1),
 			`topic "orders.dead"`:      Run(ctx, c.opts(kgo.ConsumeTopics(topic, dead)), r, 1, letters),
 			"kgo.ConsumeExcludeTopics": Run(ctx, c.opts(kgo.ConsumeRegex(), kgo.ConsumeTopics("orders.*")), r, 1, letters),

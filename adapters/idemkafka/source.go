@@ -22,13 +22,15 @@ type Receiver = idem.Receiver[*Delivery]
 // Source makes deliveries of the records that one client consumes. Its methods may be called
 // from any goroutine.
 type Source struct {
-	id           func(*Delivery) (string, error) // nil for the default
-	deadLetters  string                          // a topic; empty if there is none
-	logger       *slog.Logger                    // nil for the default
-	maxAhead     int                             // bytes of records that wait to be handed out
-	closeTimeout time.Duration                   // for Run to commit and leave the group
+	id             func(*Delivery) (string, error) // nil for the default
+	deadLetters    string                          // a topic; empty if there is none
+	logger         *slog.Logger                    // nil for the default
+	maxBytes       int                             // of the records that wait to be handed out, and the unsettled ones
+	commitInterval time.Duration
+	closeTimeout   time.Duration // for Run to commit and leave the group
 
 	sending          chan struct{} // a lock, held during a commit; a wait for a mutex would stop the clock of testing/synctest
+	urgent           chan struct{} // has a value while a change must not wait for the commit interval
 	commitWarnings   backoff.Throttle
 	health           health
 	inheritingTopics sync.Map // the names of those whose inherited idem-id has been logged
@@ -67,9 +69,9 @@ func New(id ID, opts ...Option) (*Source, error) {
 
 func newSource(id func(*Delivery) (string, error), opts []Option) (*Source, error) {
 	s := &Source{
-		id: id, revokeWait: 10 * time.Second, maxAhead: 64 << 20, maxUnsettled: idem.MaxUnsettled, maxMetadata: 4096,
+		id: id, revokeWait: 10 * time.Second, maxBytes: 64 << 20, maxUnsettled: idem.MaxUnsettled, maxMetadata: 4096,
 		partitions: make(map[place]*partition), commits: make(groupCommits), closeTimeout: 15 * time.Second,
-		sending: make(chan struct{}, 1),
+		sending: make(chan struct{}, 1), urgent: make(chan struct{}, 1), commitInterval: defaultCommitInterval,
 	}
 	for i, opt := range opts {
 		if opt == nil {
@@ -87,13 +89,13 @@ func newSource(id func(*Delivery) (string, error), opts []Option) (*Source, erro
 // Next returns the next record. It is meant for Receiver.Consume.
 //
 // The partitions take turns. The unsettled records of each are at most an equal share of the
-// receiver's MaxUnsettled, and at most 1 MiB. So records that keep failing can stop their own
+// receiver's MaxUnsettled, and of the source's memory. So records that keep failing can stop their own
 // partition, and no other.
 //
 // What may pass, such as an outage or a missing topic, is logged and shows in the receiver's
 // Status. Next returns an error if the client was closed, the cluster refuses its credentials,
 // permissions or group settings, it has no offset to go on from, it consumes its own dead letters,
-// or a topic was recreated. After that, make a new source and a new client.
+// or a topic was deleted. After that, make a new source and a new client.
 func (s *Source) Next(ctx context.Context) (d *Delivery, err error) {
 	if err := s.start(ctx); err != nil {
 		return nil, err
@@ -140,7 +142,8 @@ func (s *Source) take() (*Delivery, error) {
 
 // share returns what each partition may hand out. Locked.
 func (s *Source) share() share {
-	return share{records: max(1, s.maxUnsettled/max(1, len(s.assigned))), metadata: s.maxMetadata}
+	n := max(1, len(s.assigned))
+	return share{records: max(1, s.maxUnsettled/n), bytes: max(minShareBytes, s.memory()/2/n), metadata: s.maxMetadata}
 }
 
 // fail makes Next return err from now on, unless it has an error already. Locked.

@@ -1,0 +1,104 @@
+package idemkafka
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
+)
+
+func TestAGroupThatStartsAtTheEndKeepsItsFirstRecords(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c, failed, handled := newCluster(t, 1), runs{}, runs{}
+		c.produce(0, "", "before")
+		fetches := c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Observe: true, Count: -1})
+		opts := c.opts(kgo.ConsumeStartOffset(kgo.NewOffset().AtEnd()))
+		stop := c.run(opts, &Receiver{Handle: func(_ context.Context, d *Delivery) error {
+			failed.add(idOf(d))
+			return idem.Transient(errHandler)
+		}}, WithCommitInterval(time.Hour))
+		testkit.Eventually(t, "the member is to find the end", func() bool { return fetches.Hits() > 0 })
+		c.produce(0, "", "a", "b")
+		c.waitForCommit(0, 1)
+		stop()
+		c.run(opts, &Receiver{Handle: handled.handle})
+		c.waitForCommit(0, 3)
+		assert.Equal(t, []string{"a", "b"}, handled.Items())
+	})
+}
+
+func TestOnlyAcksWaitForTheCommitInterval(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 2)
+		c.produce(0, "", "a", "b", "c", "d")
+		m := c.join(WithCommitInterval(time.Hour), WithDeadLetterTopic(dead))
+		first := m.next()
+		c.waitForCommit(0, 0)
+		require.NoError(t, first.Ack(t.Context()))
+		if simulated {
+			time.Sleep(59 * time.Minute)
+			assert.Zero(t, c.committed(0).Offset)
+			time.Sleep(time.Minute)
+			c.waitForCommit(0, 1)
+		}
+		require.NoError(t, m.next().Reject(t.Context(), errHandler))
+		c.waitForCommit(0, 2)
+		c.produce(1, "", "e")
+		c.waitForCommit(1, 0)
+		for range 3 {
+			require.NoError(t, m.next().Ack(t.Context()))
+		}
+		m.client.Close()
+		assert.EqualValues(t, 4, c.committed(0).Offset)
+	})
+}
+
+// The first commit finds the topic missing. The next would reach its successor, by name.
+func TestAMissingTopicIsLeftOutOfCommitsUntilItsIDIsChecked(t *testing.T) {
+	simulateEach(t, map[string]bool{"recreated": true, "still there": false}, func(t *testing.T, recreated bool) {
+		c := newCluster(t, 1)
+		require.NoError(t, c.CreateTopic("refunds", 1, nil))
+		c.produce(0, "", "a")
+		m := c.joinWith([]kgo.Opt{kgo.ConsumeTopics(topic, "refunds")})
+		order := m.next()
+		c.waitForCommit(0, 0)
+		if recreated { // without the client's knowledge, as while the partition is paused
+			m.mu.Lock()
+			order.part.log.topic, order.log.topic = aTopic, aTopic
+			m.mu.Unlock()
+		}
+		metadata := c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: topic, Err: kerr.UnknownTopicOrPartition, Count: -1})
+		c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetCommit}, Topic: topic, Err: kerr.UnknownTopicOrPartition})
+		require.NoError(t, order.Ack(t.Context()))
+		c.write(&kgo.Record{Topic: "refunds"})
+		require.NoError(t, m.next().Ack(t.Context()))
+		testkit.Eventually(t, "the other topic is to be committed", func() bool { return c.GroupInfo(group).Commits["refunds"][0].Offset == 1 })
+		metadata.Remove()
+		require.NoError(t, m.probe(t.Context()))
+		m.client.Close()
+		assert.Equal(t, recreated, c.committed(0).Offset == 0)
+	})
+}
+
+func TestACommitForAnotherTopicIsWarnedOfAndObeyed(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c, log := newCluster(t, 1), &testkit.Log{}
+		c.produce(0, "", "a", "b")
+		var offsets kadm.Offsets
+		foreign := progress{logID{aTopic, 0}, []span{{0, 1}}}
+		offsets.Add(kadm.Offset{Topic: topic, At: 1, LeaderEpoch: -1, Metadata: foreign.metadata(maxMetadata)})
+		require.NoError(t, kadm.NewClient(c.producer).CommitAllOffsets(t.Context(), group, offsets))
+		assert.Equal(t, "b", idOf(c.join(WithLogger(warnings(log))).next()))
+		log.Await(t, "another topic of this name", "mirror", "partition=orders/0")
+	})
+}
