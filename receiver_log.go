@@ -72,7 +72,7 @@ func (l *reporter) runEnded(r *run, s situation) {
 	}
 	settlesInGrace := s.inGrace && (s.outcome == Ack || s.outcome == Postpone || s.rejected)
 	if s.lost && !s.settled && !s.stopping && !settlesInGrace {
-		l.log(throttled(&l.limits.lost, slog.LevelWarn), "idem: the delivery was lost while its handler ran; the broker delivers the message again",
+		l.log(throttled(&l.limits.lost, slog.LevelWarn), "idem: the delivery was lost while its handler ran; the broker may deliver the message again",
 			slog.Duration("duration", r.took), slog.Any("error", r.err))
 	}
 }

@@ -23,10 +23,18 @@
 // reading ahead, and half for unsettled records, though each partition may have 1 MiB of those. Fetches
 // under way come on top: see kgo.FetchMaxBytes and kgo.FetchMaxPartitionBytes, which count compressed bytes.
 //
+// # Recreated topics and mirrors
+//
+// Once a commit has found a topic missing, the topic is left out of commits until its ID is the same
+// again. But on Kafka 4.1 and older, a topic that is recreated between two commits can get the old one's
+// offsets. A member that begins at such a commit warns, and goes on from there, since a mirror's
+// copied commits look the same.
+//
 // # Noticing an outage
 //
 // A consumer requests its topics' metadata from the group's coordinator every 2 seconds. It warns
 // within seconds, and then every 30 seconds, of unreachable brokers, missing SASL, a refused login
 // after a successful one, a missing topic, and a group that it can't join. Status.Consuming is
-// false meanwhile, unless only some topics or partitions are affected.
+// false meanwhile, unless only some topics or partitions are affected. A client that is over its quota
+// gets a warning, and counts as consuming. An idle member sends 4 fetches a second to each broker.
 package idemkafka
