@@ -71,7 +71,7 @@ func (s *Source) setClient(client *kgo.Client) {
 		s.fail(invalid("two clients were made with the Opts of one source"))
 		return
 	}
-	s.client, s.producer = client, newProducer(client)
+	s.client, s.producer = client, newProducer(client, s.logger)
 	s.group = optValue[string](client, kgo.ConsumerGroup)
 	s.topics = strings.Join(optValue[[]string](client, kgo.ConsumeTopics), ",")
 	s.revokeWait = min(s.revokeWait, optValue[time.Duration](client, kgo.RebalanceTimeout)/4*3)

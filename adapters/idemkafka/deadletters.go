@@ -56,6 +56,9 @@ func (q *DeadLetters) List(ctx context.Context, filter idemdlq.Filter) iter.Seq2
 // Redrive moves the dead letters that the filter selects to the end of their old partitions. They
 // keep key, value, headers and id, so a group that remembers having handled one skips it.
 //
+// In a compacted topic, a redriven record replaces the newer values of its key, which Kafka then
+// deletes. Redrive logs a warning if the client has the permission DescribeConfigs on such a target.
+//
 // It deletes a dead letter after the broker has confirmed the new record, and stops at the first
 // one that it can't move. If it is interrupted, or runs twice at once, some may be moved twice,
 // with the same id.

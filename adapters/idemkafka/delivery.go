@@ -32,6 +32,8 @@ type Delivery struct {
 	seenRunning time.Time // when reportStalls first found it running; zero before
 	group       string
 	outcome     idem.Outcome
+
+	deadLetterErr error // why the latest write of its dead letter has failed
 }
 
 var _ interface {

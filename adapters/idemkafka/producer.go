@@ -2,8 +2,11 @@ package idemkafka
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -21,13 +24,19 @@ import (
 // broker refuses that record.
 type producer struct {
 	client *kgo.Client
+	logger *slog.Logger // nil for the default
 
-	soloLock chan struct{} // a lock whose wait can be canceled; protects solo
-	solo     *soloClient   // made on demand, and closed with client
+	mu       sync.Mutex  // protects what follows
+	batching *kgo.Client // the program's client, or the one that has replaced it
+	retire   func()      // closes a replacement; nil for the program's client
+
+	soloLock   chan struct{} // a lock whose wait can be canceled; protects what follows
+	solo       *soloClient   // made on demand
+	retireSolo func()
 }
 
-func newProducer(client *kgo.Client) *producer {
-	return &producer{client: client, soloLock: make(chan struct{}, 1)}
+func newProducer(client *kgo.Client, logger *slog.Logger) *producer {
+	return &producer{client: client, logger: logger, batching: client, soloLock: make(chan struct{}, 1)}
 }
 
 // isTooLarge reports whether a smaller record might be accepted.
@@ -40,6 +49,28 @@ func isRefusal(err error) bool {
 	return isTooLarge(err) || isAnyOf(err, []error{kerr.InvalidRecord, kerr.InvalidTopicException})
 }
 
+// mayBlameAnother reports whether the cause of err may be another record of the batch.
+func mayBlameAnother(err error) bool { return isRefusal(err) || errors.Is(err, kerr.InvalidTimestamp) }
+
+// isStuck reports whether a client would return err for the rest of its life. It keeps the first id
+// of a topic that is made again, and keeps the cluster's refusal to give it a producer id.
+func isStuck(err error) bool {
+	return isAnyOf(err, []error{kerr.UnknownTopicID, kerr.ClusterAuthorizationFailed})
+}
+
+// explainWrite adds the likely cause to the error of a write.
+func explainWrite(err error) error {
+	switch {
+	case errors.Is(err, kerr.UnknownTopicID):
+		return fmt.Errorf("the topic was deleted, and perhaps made again: %w", err)
+	case errors.Is(err, kerr.ClusterAuthorizationFailed):
+		return fmt.Errorf("the client needs the permission Write, and before Kafka 2.8 also IdempotentWrite: %w", err)
+	case isAnyOf(err, []error{context.DeadlineExceeded, kgo.ErrRecordTimeout, kgo.ErrRecordRetries}):
+		return fmt.Errorf("the write is unconfirmed; fewer replicas than min.insync.replicas may be in sync, or the leader is unreachable: %w", err)
+	}
+	return needs("Write", err)
+}
+
 // clientConfirms reports whether the program's client sends a record to its topic without further
 // calls, and waits for the broker's confirmation.
 func (p *producer) clientConfirms() bool {
@@ -50,9 +81,9 @@ func (p *producer) clientConfirms() bool {
 }
 
 // checkAcks warns if a record counts as confirmed before it is replicated.
-func (p *producer) checkAcks(logger *slog.Logger) {
+func (p *producer) checkAcks() {
 	if p.clientConfirms() && optValue[kgo.Acks](p.client, kgo.RequiredAcks) == kgo.LeaderAck() {
-		logging.Log(context.Background(), logger, slog.LevelWarn, "idemkafka: the client waits only for the leader's ack",
+		logging.Log(context.Background(), p.logger, slog.LevelWarn, "idemkafka: the client waits only for the leader's ack",
 			"hint", "a failover can lose confirmed messages and dead letters; use kgo.AllISRAcks")
 	}
 }
@@ -61,14 +92,71 @@ func (p *producer) checkAcks(logger *slog.Logger) {
 func (p *producer) produce(ctx context.Context, records ...*kgo.Record) []error {
 	results, confirms := make([]error, len(records)), p.clientConfirms()
 	if confirms {
-		results = send(ctx, p.client, records...)
+		results = p.produceBatch(ctx, records)
 	}
 	for i, r := range records {
-		if !confirms || isRefusal(results[i]) {
+		if !confirms || mayBlameAnother(results[i]) {
 			results[i] = p.produceSolo(ctx, r)
 		}
+		results[i] = explainWrite(results[i])
 	}
 	return results
+}
+
+func (p *producer) produceBatch(ctx context.Context, records []*kgo.Record) []error {
+	p.mu.Lock()
+	client := p.batching
+	p.mu.Unlock()
+	results := send(ctx, client, records...)
+	i := slices.IndexFunc(results, isStuck)
+	if i < 0 {
+		return results
+	}
+	if replaced, err := p.replace(client); err != nil {
+		results[i] = errors.Join(results[i], err)
+	} else if replaced && client == p.client {
+		logging.Log(ctx, p.logger, slog.LevelWarn, "idemkafka: the client can't write any more, so another one takes over",
+			"topic", records[i].Topic, "error", explainWrite(results[i]), "hint", "until a restart, the client's metrics and logs leave out idem's writes")
+	}
+	return results
+}
+
+// replace has a new client take over from a stuck one, unless another call has done so.
+//
+// Purging the topic from the stuck client could lose records. That starts the sequence numbers over
+// under the same producer id, so the broker may confirm a record as a duplicate, and drop it.
+func (p *producer) replace(stuck *kgo.Client) (replaced bool, _ error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.batching != stuck {
+		return false, nil
+	}
+	next, retire, err := p.open(kgo.ProducerBatchMaxBytesFn(optValue[func(string) int32](p.client, kgo.ProducerBatchMaxBytesFn)))
+	if err != nil {
+		return false, err
+	}
+	if p.retire != nil {
+		p.retire()
+	}
+	p.batching, p.retire = next.Client, retire
+	return true, nil
+}
+
+// open returns a client like the program's. It is closed with that one, or in the background after
+// retire, once the writes that are under way have ended.
+func (p *producer) open(opts ...kgo.Opt) (_ *soloClient, retire func(), _ error) {
+	client, err := newSoloClient(p.client, append(opts, produceHooks(p.client))...)
+	if err != nil {
+		return nil, nil, err
+	}
+	inUse, retire := context.WithCancel(p.client.Context())
+	context.AfterFunc(inUse, func() {
+		ctx, cancel := context.WithTimeout(p.client.Context(), stepTimeout)
+		defer cancel()
+		_ = client.Flush(ctx) // Close fails what is left
+		client.Close()
+	})
+	return client, retire, nil
 }
 
 func (p *producer) produceSolo(ctx context.Context, r *kgo.Record) error {
@@ -82,14 +170,18 @@ func (p *producer) produceSolo(ctx context.Context, r *kgo.Record) error {
 		return kgo.ErrClientClosed
 	}
 	if p.solo == nil {
-		solo, err := newSoloClient(p.client, produceHooks(p.client))
+		solo, retire, err := p.open()
 		if err != nil {
 			return err
 		}
-		context.AfterFunc(p.client.Context(), solo.Close)
-		p.solo = solo
+		p.solo, p.retireSolo = solo, retire
 	}
-	return p.solo.write(ctx, r)
+	err := p.solo.write(ctx, r)
+	if isStuck(err) {
+		p.retireSolo()
+		p.solo = nil
+	}
+	return err
 }
 
 // write produces one record, and fails at once if its topic is missing.
@@ -132,7 +224,7 @@ func send(ctx context.Context, client *kgo.Client, records ...*kgo.Record) []err
 	for range records {
 		select {
 		case r := <-done:
-			results[r.index], known[r.index] = needs("Write", r.err), true
+			results[r.index], known[r.index] = r.err, true
 		case <-ctx.Done():
 		}
 	}

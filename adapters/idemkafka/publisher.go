@@ -29,10 +29,15 @@ type Publisher struct {
 // With kgo.LeaderAck, which is logged, a failover can lose confirmed messages. If the client is
 // transactional, flushes manually or asks for no acks, the publisher sends messages one at a time
 // over separate connections.
+//
+// A client of franz-go stays unable to write after its topic was deleted and made again, or after it
+// has had the permission Write on no topic. The publisher then warns, and goes on with a client of
+// its own. That one connects, partitions and compresses like the given one, but of its hooks has only
+// OnProduceRecordBuffered and OnProduceRecordUnbuffered.
 func NewPublisher(client *kgo.Client) *Publisher {
-	p := &Publisher{producer: newProducer(client), hook: new(adapter.Hook[kgo.Record])}
+	p := &Publisher{producer: newProducer(client, nil), hook: new(adapter.Hook[kgo.Record])}
 	if client != nil {
-		p.producer.checkAcks(nil)
+		p.producer.checkAcks()
 	}
 	return p
 }
@@ -51,7 +56,7 @@ func (p *Publisher) WithHook(hook func(ctx context.Context, m idemoutbox.Message
 
 // Publish returns one result for each message, nil if the broker has confirmed it. The error is
 // permanent if the broker finds that message too large or invalid. A missing topic or permission
-// is not permanent.
+// is not permanent, and neither is a timestamp that the broker refuses.
 func (p *Publisher) Publish(ctx context.Context, msgs []idemoutbox.Message) []error {
 	if p.producer.client == nil {
 		return slices.Repeat([]error{invalid("NewPublisher(nil): the client must not be nil")}, len(msgs))

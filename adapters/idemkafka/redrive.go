@@ -25,12 +25,16 @@ type redrive struct {
 	filter    idemdlq.Filter
 	progress  func(idemdlq.Letter) // may be nil
 	originals originals
+	targets   map[string]bool // the topics that checkTarget has seen
 	written   int
 }
 
 // newRedrive returns a redrive whose originals the caller closes.
 func (q *DeadLetters) newRedrive(filter idemdlq.Filter, progress func(idemdlq.Letter)) *redrive {
-	return &redrive{to: q.to, filter: filter, progress: progress, originals: originals{q.client, make(map[string]*snapshot)}}
+	return &redrive{
+		to: q.to, filter: filter, progress: progress,
+		originals: originals{q.client, make(map[string]*snapshot)}, targets: make(map[string]bool),
+	}
 }
 
 func (r *redrive) copyAll(ctx context.Context, s *snapshot) error {
@@ -138,11 +142,12 @@ func (r *redrive) write(ctx context.Context, client *soloClient, letter *kgo.Rec
 	if err != nil {
 		return err
 	}
+	r.checkTarget(ctx, client.Client, to)
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	written, err := writeFullest(ctx, client.write, redriven(letter, from.place, to))
 	if err != nil {
-		return fmt.Errorf("dead letter %s: writing to %q: %w", letterID(letter), to, err)
+		return fmt.Errorf("dead letter %s: writing to %q: %w", letterID(letter), to, explainWrite(err))
 	}
 	if header(written, adapter.FirstIDHeader) == "" {
 		logging.Log(ctx, nil, slog.LevelWarn, "idemkafka: a redriven record had no room for its first id",
@@ -151,6 +156,15 @@ func (r *redrive) write(ctx context.Context, client *soloClient, letter *kgo.Rec
 	r.written++
 	r.progress(newLetter(letter))
 	return nil
+}
+
+// checkTarget warns before the first write to a compacted topic.
+func (r *redrive) checkTarget(ctx context.Context, client *kgo.Client, topic string) {
+	if !r.targets[topic] && isCompacted(ctx, client, topic) {
+		logging.Log(ctx, nil, slog.LevelWarn, "idemkafka: the target of a redrive is compacted", "topic", topic,
+			"hint", "a redriven record replaces the newer values of its key, which Kafka then deletes")
+	}
+	r.targets[topic] = true
 }
 
 // redriven returns the forms of a dead letter's message for the topic to, the fullest first.

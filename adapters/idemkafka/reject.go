@@ -37,6 +37,9 @@ func (d *Delivery) Reject(ctx context.Context, cause error) (err error) {
 		err = errors.New("there is no WithDeadLetterTopic")
 	default:
 		err = d.writeDeadLetter(ctx, cause)
+		d.source.mu.Lock()
+		d.deadLetterErr = err
+		d.source.mu.Unlock()
 	}
 	if err != nil {
 		return fmt.Errorf("idemkafka: Reject of %v: %w", d, err)
@@ -49,7 +52,7 @@ func (s *Source) checkDeadLetterTopic() {
 	if s.deadLetters == "" {
 		return
 	}
-	s.producer.checkAcks(s.logger)
+	s.producer.checkAcks()
 	ctx, cancel := context.WithTimeout(s.client.Context(), probeTimeout)
 	defer cancel()
 	switch {
@@ -63,6 +66,8 @@ func (s *Source) checkDeadLetterTopic() {
 
 // isCompacted reports false if it can't tell, as without the permission DescribeConfigs.
 func isCompacted(ctx context.Context, client *kgo.Client, topic string) bool {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
 	topics, err := adapter.Open(ctx, func() (kadm.ResourceConfigs, error) {
 		return kadm.NewClient(client).DescribeTopicConfigs(ctx, topic)
 	}, func(kadm.ResourceConfigs) {})

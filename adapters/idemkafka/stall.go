@@ -8,23 +8,33 @@ import (
 // stallInterval is when a stopped partition is first logged, and then how often.
 const stallInterval = time.Minute
 
+// stall is what is logged of a stopped partition.
+type stall struct {
+	first         *Delivery
+	unsettled     int
+	deadLetterErr error
+}
+
 // reportStalls logs the partitions that receive nothing because of old, unsettled records.
 func (s *Source) reportStalls(now time.Time) {
-	unsettled := make(map[*Delivery]int)
+	var stalls []stall
 	s.mu.Lock()
 	share := s.share()
 	for _, p := range s.assigned {
 		p.noteRuns(now)
 		if p.isStalled(share, now) && now.Sub(p.stallLogged) > stallInterval {
 			p.stallLogged = now
-			unsettled[p.out[0]] = len(p.out)
+			stalls = append(stalls, stall{p.out[0], len(p.out), p.out[0].deadLetterErr})
 		}
 	}
 	s.mu.Unlock()
-	for first, n := range unsettled {
+	for _, stall := range stalls {
+		advice := []any{"hint", "nothing is being received from it; reject sooner, with MaxAttempts and WithDeadLetterTopic"}
+		if stall.deadLetterErr != nil {
+			advice = []any{"error", stall.deadLetterErr, "hint", "nothing is being received from it while the record's dead letter can't be written"}
+		}
 		s.log(slog.LevelError, "idemkafka: a partition has stopped at a record that keeps failing",
-			"record", first.String(), "unsettled", n, "share", share.records,
-			"hint", "nothing is being received from it; reject sooner, with MaxAttempts and WithDeadLetterTopic")
+			append([]any{"record", stall.first.String(), "unsettled", stall.unsettled, "share", share.records}, advice...)...)
 	}
 }
 
