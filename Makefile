@@ -38,7 +38,7 @@ test-race: services $(gotestsum) ## the same without -short, under the race dete
 	$(go-test) -race $(TESTFLAGS) $(or $(PACKAGES),work)
 
 # Each word is one round of tests, on the servers that + joins.
-SERVERS ?= rabbitmq4+mysql9+redis6+moto+kcat+nats210 postgres+mysql8+valkey+nats
+SERVERS ?= rabbitmq4+mysql9+redis6+moto+kafka44+nats210 postgres+mysql8+valkey+nats+kafka39
 
 .PHONY: test-servers test-slow-servers
 test-servers: export GO_TEST = $(go-test) -short $(TESTFLAGS)
@@ -58,7 +58,7 @@ SOAK ?= 2m
 test-slow-go: export GO_TEST = $(go-test),slow -p 2 -timeout 60m $(TESTFLAGS)
 test-slow-go: services $(gotestsum) ## all Go tests, also those with kills, real timeouts or luck; needs micromamba
 	IDEM_RABBITMQ4_HOME=$$(scripts/servers home rabbitmq4) IDEM_SOAK=$(SOAK) PACKAGES='$(or $(PACKAGES),work)' \
-		scripts/servers test moto kcat nats210
+		scripts/servers test moto kafka44 nats210
 
 # make test-released RELEASES=fd62ad8 MODULES=adapters/idemnats
 .PHONY: test-released

@@ -30,7 +30,7 @@ func (s Server) URL() string { return cmp.Or(os.Getenv(s.variable), s.fallback) 
 func (s Server) Require(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
-		missing(t, s.name, err, "run scripts/services up, or set "+s.variable)
+		Missing(t, s.name, err, "run scripts/services up, or set "+s.variable)
 	}
 }
 
@@ -40,14 +40,14 @@ func Program(t testing.TB, name string) string {
 	path, err := exec.LookPath(name)
 	if err != nil {
 		if path, _ = exec.LookPath("/usr/sbin/" + name); path == "" {
-			missing(t, name, err, "run scripts/services up")
+			Missing(t, name, err, "run scripts/services up")
 		}
 	}
 	return path
 }
 
-// missing skips the test. In CI, where every server must be there, it fails.
-func missing(t testing.TB, name string, err error, advice string) {
+// Missing skips the test. In CI, where every server must be there, it fails.
+func Missing(t testing.TB, name string, err error, advice string) {
 	t.Helper()
 	end := t.Skipf
 	if os.Getenv("CI") == "true" {
