@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -172,11 +173,7 @@ func openKafka(ctx context.Context, addr *address, r route) (idemdlq.Queue, func
 		client.Close()
 		return nil, nil, err
 	}
-	letters := idemkafka.NewDeadLetters(client, r.from, r.to)
-	if r.copy {
-		return copying{letters}, client.Close, nil
-	}
-	return letters, client.Close, nil
+	return kafkaLetters{idemkafka.NewDeadLetters(client, r.from, r.to), client, r.copy}, client.Close, nil
 }
 
 // checkTopic finds a mistyped target, which a redrive would notice only at its first dead letter.
@@ -188,11 +185,28 @@ func checkTopic(ctx context.Context, client *kgo.Client, topic string) error {
 	return nil
 }
 
-// copying is a dead-letter topic whose redrive deletes nothing.
-type copying struct{ *idemkafka.DeadLetters }
+// kafkaLetters is a dead-letter topic.
+type kafkaLetters struct {
+	*idemkafka.DeadLetters
+	client *kgo.Client
+	copy   bool // a redrive deletes nothing
+}
 
-func (c copying) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (int, error) {
-	return c.Copy(ctx, filter, progress)
+func (k kafkaLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progress func(idemdlq.Letter)) (int, error) {
+	if k.copy {
+		return k.Copy(ctx, filter, progress)
+	}
+	return k.DeadLetters.Redrive(ctx, filter, progress)
+}
+
+// isCompacted reports false if it can't tell, as without the permission DescribeConfigs.
+func (k kafkaLetters) isCompacted(ctx context.Context, topic string) bool {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	topics, err := kadm.NewClient(k.client).DescribeTopicConfigs(ctx, topic)
+	return err == nil && len(topics) == 1 && slices.ContainsFunc(topics[0].Configs, func(c kadm.Config) bool {
+		return c.Key == "cleanup.policy" && strings.Contains(c.MaybeValue(), "compact")
+	})
 }
 
 func openJetStream(ctx context.Context, addr *address, r route) (idemdlq.Queue, func(), error) {

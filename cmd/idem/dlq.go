@@ -56,7 +56,8 @@ passed are hidden from others until it ends, and it keeps a receipt for each: us
 
 RabbitMQ, SQS and Redis need --to. On JetStream each message returns to its subject, and on Kafka
 to its topic unless --to is given. On Kafka, JetStream and Redis every consumer group gets the
-messages again, and skips them only while it remembers their ids.
+messages again, and skips them only while it remembers their ids. In a compacted Kafka topic, a
+redriven record replaces the newer values of its key.
 
 All selected messages go to --to, whatever their origin. The question counts them by origin, on
 RabbitMQ and SQS only the first 1,000. A warning follows if some came from elsewhere.
@@ -228,7 +229,23 @@ func (c *dlqCommand) preview(ctx context.Context, queue idemdlq.Queue) (ids []st
 	if filter.LimitReached(seen) && !c.filter.LimitReached(seen) {
 		c.stderr.printf("The count has stopped at %d. Any others may have other origins.", seen)
 	}
+	if letters, ok := queue.(kafkaLetters); ok {
+		c.warnOfCompaction(ctx, letters, counts)
+	}
 	return ids, err
+}
+
+// warnOfCompaction is for the question. The redrive logs this too, but only once it has begun.
+func (c *dlqCommand) warnOfCompaction(ctx context.Context, letters kafkaLetters, counts origins) {
+	targets := slices.Sorted(maps.Keys(counts))
+	if c.route.to != "" {
+		targets = []string{c.route.to}
+	}
+	for _, topic := range targets {
+		if letters.isCompacted(ctx, topic) {
+			c.stderr.printf("Warning: %q is compacted. A redriven record replaces the newer values of its key, which Kafka then deletes.", topic)
+		}
+	}
 }
 
 // origins counts dead letters by the queue, topic or stream that they came from.
