@@ -21,6 +21,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/kafkaserver"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -54,10 +55,10 @@ func simulateEach[T any](t *testing.T, cases map[string]T, test func(*testing.T,
 	}
 }
 
-// simulateSuite is simulate for a test that calls a suite of idemtest.
+// simulateSuite is onKafka for a test that calls a suite of idemtest.
 func simulateSuite(t *testing.T) {
 	t.Parallel()
-	if simulated {
+	if simulated && !kafkaserver.HasShared() {
 		adaptertest.Simulate(t)
 	}
 }
@@ -74,12 +75,17 @@ func each[T any](t *testing.T, cases map[string]T, test func(*testing.T, T)) {
 	}
 }
 
-// cluster is a Kafka cluster of three brokers, with a topic and one for dead letters.
+// cluster is kfake with three brokers, or Apache Kafka. It has a topic and one for dead letters.
 type cluster struct {
-	*kfake.Cluster
+	*kfake.Cluster // nil on Apache Kafka
+
 	t        testing.TB
 	dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	producer *kgo.Client
+	brokers  []string
+	login    []kgo.Opt
+
+	topic, dead, group string // on kfake, the constants
 }
 
 // newCluster returns a cluster on a network in memory, as simulated time needs.
@@ -110,18 +116,23 @@ func (c *cluster) start(partitions int32, opts []kfake.Opt) *cluster {
 		kfake.GroupMinSessionTimeout(time.Millisecond)}, opts...)...)
 	require.NoError(c.t, err)
 	c.t.Cleanup(c.Close)
-	c.producer = c.client(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DefaultProduceTopic(topic))
+	c.brokers, c.topic, c.dead, c.group = c.ListenAddrs(), topic, dead, group
+	c.producer = c.newProducer()
 	return c
+}
+
+func (c *cluster) newProducer() *kgo.Client {
+	return c.client(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DefaultProduceTopic(c.topic))
 }
 
 func (c *cluster) client(opts ...kgo.Opt) *kgo.Client {
 	c.t.Helper()
-	client, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(c.ListenAddrs()...),
+	client, err := kgo.NewClient(slices.Concat([]kgo.Opt{
+		kgo.SeedBrokers(c.brokers...),
 		kgo.Dialer(c.dial),
 		kgo.MetadataMinAge(10 * time.Millisecond),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 10 * time.Millisecond }),
-	}, opts...)...)
+	}, c.login, opts)...)
 	require.NoError(c.t, err)
 	c.t.Cleanup(client.CloseAllowingRebalance)
 	return client
@@ -169,6 +180,9 @@ func (c *cluster) values(name string) (values []string) {
 
 // committed returns the group's commit for a partition; the offset is -1 if there is none.
 func (c *cluster) committed(partition int32) kfake.GroupCommit {
+	if !c.isFake() {
+		return c.fetchCommit(partition)
+	}
 	if info := c.GroupInfo(group); info != nil {
 		if commit, ok := info.Commits[topic][partition]; ok {
 			return commit
@@ -204,8 +218,8 @@ func (c *cluster) joinWith(client []kgo.Opt, opts ...Option) *member {
 	source, err := New(HeaderID("id"), append([]Option{WithLogger(slog.New(slog.DiscardHandler)), WithRebalanceWait(time.Second)}, opts...)...)
 	require.NoError(c.t, err)
 	c.client(slices.Concat([]kgo.Opt{
-		kgo.ConsumerGroup(group),
-		kgo.ConsumeTopics(topic),
+		kgo.ConsumerGroup(c.group),
+		kgo.ConsumeTopics(c.topic),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.HeartbeatInterval(20 * time.Millisecond),
 	}, client, source.Opts())...)
@@ -251,7 +265,7 @@ func newGuard(t testing.TB) *idem.Generational {
 // deadLetters returns n dead letters.
 func (c *cluster) deadLetters(n int) (letters []*kgo.Record) {
 	c.t.Helper()
-	client := c.client(kgo.ConsumeTopics(dead), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+	client := c.client(kgo.ConsumeTopics(c.dead), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	ctx, cancel := context.WithTimeout(c.t.Context(), testkit.Patience)
 	defer cancel()
 	for len(letters) < n && ctx.Err() == nil {
@@ -266,7 +280,7 @@ func warnings(log *testkit.Log) *slog.Logger { return log.LoggerAt(slog.LevelWar
 
 // opts returns the client options of the README, and more.
 func (c *cluster) opts(more ...kgo.Opt) []kgo.Opt {
-	return append([]kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.Dialer(c.dial), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic)}, more...)
+	return slices.Concat([]kgo.Opt{kgo.SeedBrokers(c.brokers...), kgo.Dialer(c.dial), kgo.ConsumerGroup(c.group), kgo.ConsumeTopics(c.topic)}, c.login, more)
 }
 
 // run calls Run until the test is over, or until stop is called.
@@ -323,7 +337,7 @@ func (w *wires) cut(refused ...string) {
 }
 
 func (w *wires) refuse() (restore func()) {
-	w.cut(w.c.ListenAddrs()...)
+	w.cut(w.c.brokers...)
 	return func() { w.cut() }
 }
 
@@ -349,6 +363,9 @@ func (w wire) Write(request []byte) (int, error) {
 
 // size returns how many offsets the first partition of a topic holds.
 func (c *cluster) size(name string) int {
+	if !c.isFake() {
+		return c.fetchSize(name)
+	}
 	info := c.PartitionInfo(name, 0)
 	return int(info.HighWatermark - info.LogStartOffset)
 }

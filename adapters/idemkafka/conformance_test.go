@@ -3,6 +3,7 @@ package idemkafka
 import (
 	"context"
 	"net"
+	"strconv"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,20 +15,21 @@ import (
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/kafkaserver"
 	"github.com/idem-go/idem/internal/tracingtest"
 )
 
 func TestDelivery(t *testing.T) {
 	simulateSuite(t)
 	idemtest.TestDelivery(t, func(t testing.TB) idemtest.Broker[*Delivery] {
-		c := newCluster(t, 1)
-		m := c.join(WithDeadLetterTopic(dead))
+		c := newKafka(t, 1)
+		m := c.join(WithDeadLetterTopic(c.dead))
 		return idemtest.Broker[*Delivery]{
 			Publish: func(_ testing.TB, id string) { c.produce(0, "", id) },
 			Next:    func(ctx context.Context) (*Delivery, error) { return m.Next(ctx) },
 			TakeBack: func(testing.TB) {
 				m.client.Close()
-				m = c.join(WithDeadLetterTopic(dead))
+				m = c.join(WithDeadLetterTopic(c.dead))
 			},
 			DeadLetters: func(_ testing.TB, n int) (ids []string) {
 				for _, letter := range c.deadLetters(n) {
@@ -42,7 +44,7 @@ func TestDelivery(t *testing.T) {
 func TestDeliveryWithoutDeadLetters(t *testing.T) {
 	simulateSuite(t)
 	idemtest.TestDelivery(t, func(t testing.TB) idemtest.Broker[*Delivery] {
-		c := newCluster(t, 1)
+		c := newKafka(t, 1)
 		m := c.join()
 		return idemtest.Broker[*Delivery]{
 			Publish:  func(_ testing.TB, id string) { c.produce(0, "", id) },
@@ -78,7 +80,7 @@ func TestRun(t *testing.T) {
 }
 
 func newConsumer(t testing.TB) idemtest.Consumer[*Delivery] {
-	c := newCluster(t, 1)
+	c := newKafka(t, 1)
 	wires := &wires{c: c}
 	return idemtest.Consumer[*Delivery]{
 		Publish:        func(_ testing.TB, ids ...string) { c.produce(0, "", ids...) },
@@ -86,18 +88,23 @@ func newConsumer(t testing.TB) idemtest.Consumer[*Delivery] {
 		Run: func(ctx context.Context, r *Receiver, workers int) error {
 			return Run(ctx, c.opts(wires.dialer()), r, workers, WithID(HeaderID("id")))
 		},
-		Remaining:    func(testing.TB) int { return c.size(topic) - int(max(0, c.committed(0).Offset)) },
+		Remaining:    func(testing.TB) int { return c.size(c.topic) - int(max(0, c.committed(0).Offset)) },
 		Disconnect:   func(testing.TB) func() { return wires.refuse() },
 		Freeze:       func(testing.TB) func() { return wires.hang() },
-		Misconfigure: func(t testing.TB) { require.NoError(t, c.DeleteTopic(topic)) },
+		Misconfigure: func(testing.TB) { c.deleteTopic(c.topic) },
 	}
 }
 
 func TestPublisher(t *testing.T) {
 	simulateSuite(t)
 	idemtest.TestPublisher(t, func(t *testing.T) idemtest.PublisherSetup {
-		return newCluster(t, 3, sizeLimit(10_000)).publisherSetup(nil)
+		return newKafka(t, 3).withSizeLimit(10_000).publisherSetup(nil)
 	})
+}
+
+func (c *cluster) withSizeLimit(bytes int) *cluster {
+	c.configure(c.topic, "max.message.bytes", strconv.Itoa(bytes))
+	return c
 }
 
 type publishHook = func(context.Context, idemoutbox.Message, *kgo.Record) error
@@ -105,8 +112,8 @@ type publishHook = func(context.Context, idemoutbox.Message, *kgo.Record) error
 func (c *cluster) publisherSetup(hook publishHook) idemtest.PublisherSetup {
 	wires, m := &wires{c: c}, c.join(WithOutboxID())
 	return idemtest.PublisherSetup{
-		Publisher: NewPublisher(c.client(wires.dialer(), kgo.DefaultProduceTopic(dead))).WithHook(hook),
-		Topic:     topic,
+		Publisher: NewPublisher(c.client(wires.dialer(), kgo.DefaultProduceTopic(c.dead))).WithHook(hook),
+		Topic:     c.topic,
 		Outage:    wires.refuse,
 		Refused:   func(m idemoutbox.Message) idemoutbox.Message { m.Body = noise(20_000); return m },
 		Receive: func(ctx context.Context) (idemoutbox.Message, error) {
@@ -126,35 +133,38 @@ func (c *cluster) publisherSetup(hook publishHook) idemtest.PublisherSetup {
 }
 
 func TestPublishHook(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		idemtest.TestPublishHook(t, newCluster(t, 1).publisherSetup, func(r *kgo.Record, name, value string) {
+	onKafka(t, func(t *testing.T) {
+		idemtest.TestPublishHook(t, newKafka(t, 1).publisherSetup, func(r *kgo.Record, name, value string) {
 			r.Headers = append(r.Headers, newHeader(name, value))
 		})
 	})
 }
 
-// refuseWrites makes writes to a topic fail with err.
+// refuseWrites makes writes to a topic fail: on kfake with err, and on Apache Kafka by an ACL.
 func (c *cluster) refuseWrites(name string, err *kerr.Error) (restore func()) {
+	if !c.isFake() {
+		return c.denyWrites(name)
+	}
 	return c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: name, Err: err, Count: -1}).Remove
 }
 
 func TestFullDestination(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		c := newCluster(t, 1)
-		idemtest.TestFullDestination(t, c.publisherSetup(nil), c.refuseWrites(topic, kerr.KafkaStorageError))
+	onKafka(t, func(t *testing.T) {
+		c := newKafka(t, 1)
+		idemtest.TestFullDestination(t, c.publisherSetup(nil), c.refuseWrites(c.topic, kerr.KafkaStorageError))
 	})
 }
 
 func TestPoison(t *testing.T) {
 	simulateSuite(t)
 	idemtest.TestPoison(t, func(t testing.TB) idemtest.Consumer[*Delivery] {
-		c := newCluster(t, 1)
+		c := newKafka(t, 1)
 		return idemtest.Consumer[*Delivery]{
 			Publish: func(_ testing.TB, ids ...string) { c.produce(0, "", ids...) },
 			Run: func(ctx context.Context, r *Receiver, workers int) error {
-				return Run(ctx, c.opts(), r, workers, WithID(HeaderID("id")), WithDeadLetterTopic(dead))
+				return Run(ctx, c.opts(), r, workers, WithID(HeaderID("id")), WithDeadLetterTopic(c.dead))
 			},
-			DeadLetters: func(testing.TB) []string { return c.values(dead) },
+			DeadLetters: func(testing.TB) []string { return c.values(c.dead) },
 		}
 	})
 }
@@ -163,13 +173,18 @@ func TestPoison(t *testing.T) {
 func TestDeadLetters(t *testing.T) {
 	t.Parallel()
 	idemtest.TestDeadLetters(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] {
-		c := newTCPCluster(t, 1, kfake.NumBrokers(1))
+		var c *cluster
+		if kafkaserver.HasShared() {
+			c = newApache(t, 1)
+		} else {
+			c = newTCPCluster(t, 1, kfake.NumBrokers(1))
+		}
 		setup := c.deadLetterSetup()
-		setup.Addr = c.ListenAddrs()[0]
+		setup.Addr = c.brokers[0]
 		setup.Via = func(_ testing.TB, proxy string) idemdlq.Queue {
 			return NewDeadLetters(c.client(kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) {
 				return c.dial(ctx, network, proxy)
-			})), dead, "")
+			})), c.dead, "")
 		}
 		return setup
 	})
@@ -177,15 +192,16 @@ func TestDeadLetters(t *testing.T) {
 
 func TestRedrive(t *testing.T) {
 	simulateSuite(t)
-	idemtest.TestRedrive(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] { return newCluster(t, 1).deadLetterSetup() })
+	idemtest.TestRedrive(t, func(t testing.TB) idemtest.DeadLetterSetup[*Delivery] { return newKafka(t, 1).deadLetterSetup() })
 }
 
 func (c *cluster) deadLetterSetup() idemtest.DeadLetterSetup[*Delivery] {
-	require.NoError(c.t, c.CreateTopic("forbidden", 1, nil))
-	c.refuseWrites("forbidden", kerr.TopicAuthorizationFailed)
+	forbidden := c.topic + ".forbidden"
+	c.createTopic(forbidden, 1)
+	c.refuseWrites(forbidden, kerr.TopicAuthorizationFailed)
 	runAs := func(group string) func(context.Context, *Receiver, int) error {
 		return func(ctx context.Context, r *Receiver, workers int) error {
-			return Run(ctx, c.opts(kgo.ConsumerGroup(group)), r, workers, WithDeadLetterTopic(dead))
+			return Run(ctx, c.opts(kgo.ConsumerGroup(group)), r, workers, WithDeadLetterTopic(c.dead))
 		}
 	}
 	return idemtest.DeadLetterSetup[*Delivery]{
@@ -196,20 +212,20 @@ func (c *cluster) deadLetterSetup() idemtest.DeadLetterSetup[*Delivery] {
 			}
 			c.write(r)
 		},
-		Run:              runAs(group),
-		RunOther:         runAs("shipping"),
+		Run:              runAs(c.group),
+		RunOther:         runAs(c.group + ".shipping"),
 		Body:             func(d *Delivery) string { return string(d.Record().Value) },
-		Queue:            NewDeadLetters(c.producer, dead, ""),
-		Count:            func(testing.TB) int { return c.size(dead) },
-		Fill:             func(testing.TB) func() { return c.refuseWrites(dead, kerr.UnknownServerError) },
-		Unwritable:       func(testing.TB) idemdlq.Queue { return NewDeadLetters(c.producer, dead, "forbidden") },
-		Missing:          NewDeadLetters(c.producer, "missing", topic),
+		Queue:            NewDeadLetters(c.producer, c.dead, ""),
+		Count:            func(testing.TB) int { return c.size(c.dead) },
+		Fill:             func(testing.TB) func() { return c.refuseWrites(c.dead, kerr.UnknownServerError) },
+		Unwritable:       func(testing.TB) idemdlq.Queue { return NewDeadLetters(c.client(), c.dead, forbidden) },
+		Missing:          NewDeadLetters(c.producer, c.topic+".missing", c.topic),
 		RefusesSelection: true,
 	}
 }
 
 func TestBaggageAboveTheSizeLimitIsDropped(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		tracingtest.Check(t, newCluster(t, 1, sizeLimit(10_000)).publisherSetup(nil), nil, 20_000, "baggage")
+	onKafka(t, func(t *testing.T) {
+		tracingtest.Check(t, newKafka(t, 1).withSizeLimit(10_000).publisherSetup(nil), nil, 20_000, "baggage")
 	})
 }
