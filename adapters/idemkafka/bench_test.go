@@ -3,8 +3,10 @@ package idemkafka
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"net"
+	"runtime"
+	"runtime/metrics"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -13,129 +15,120 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/kafkaserver"
+	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
-// BenchmarkByKey compares ByKey with one record of a partition at a time: 3 partitions, 1,000
-// keys, 64 workers and handlers of 5 ms. Both run in turns, so that what else the machine does
-// disturbs both. It fails if the records of a key aren't handled in order.
-func BenchmarkByKey(b *testing.B) {
-	const partitions, keys = 3, 1000
-	c := newTCPCluster(b, partitions)
-	var records []*kgo.Record
-	perKey, serial := 20, 1000
-	if testing.Short() {
-		perKey, serial = 2, 30
-	}
-	for i := range perKey * keys {
-		key := i % keys
-		records = append(records, &kgo.Record{
-			Partition: int32(key % partitions), Key: fmt.Append(nil, key), Value: fmt.Append(nil, i/keys),
-			Headers: []kgo.RecordHeader{{Key: "id", Value: fmt.Append(nil, i)}},
+// backlog is a topic full of records, and the service that drains it.
+type backlog struct {
+	partitions, keys, records, size int
+	workers                         int
+	handler                         time.Duration
+}
+
+// BenchmarkKafka drains backlogs from one broker of Apache Kafka.
+func BenchmarkKafka(b *testing.B) {
+	brokers := kafkaserver.Start(b, kafkaserver.Kafka44, 1).Brokers
+	for name, l := range map[string]backlog{
+		"Small":      {partitions: 3, keys: 10_000, records: 30_000, size: 100, workers: 256, handler: 50 * time.Millisecond},
+		"Large":      {partitions: 3, keys: 10_000, records: 20_000, size: 30_000, workers: 256, handler: 50 * time.Millisecond},
+		"Partitions": {partitions: 500, keys: 10_000, records: 50_000, size: 100, workers: 64, handler: 5 * time.Millisecond},
+	} {
+		b.Run(name, func(b *testing.B) {
+			topic := l.fill(b, brokers)
+			var took time.Duration
+			var rounds int
+			var peak uint64
+			for range testkit.Rounds(b) {
+				t, heap := l.drain(b, topic.opts())
+				took, rounds, peak = took+t, rounds+1, max(peak, heap)
+			}
+			rate := float64(rounds*l.records) / took.Seconds()
+			b.ReportMetric(rate, "records/s")
+			b.ReportMetric(rate*l.handler.Seconds()/float64(l.workers), "of-workers")
+			b.ReportMetric(float64(peak)/1e6, "peak-MB")
 		})
 	}
-	require.NoError(b, c.producer.ProduceSync(b.Context(), records...).FirstErr())
-	var byKey, byPartition float64
-	for round := 0; b.Loop(); round++ {
-		byPartition += c.throughput(b, fmt.Sprint("partition", round), nil, serial)
-		byKey += c.throughput(b, fmt.Sprint("key", round), ByKey, len(records))
-	}
-	b.ReportMetric(byKey/float64(b.N), "records/s")
-	b.ReportMetric(byKey/byPartition, "times-one-at-a-time")
+	b.Run("AgainstLoop", func(b *testing.B) { benchmarkAgainstLoop(b, brokers) })
 }
 
-// throughput returns how many records a new group handles in a second, measured over n.
-func (c *cluster) throughput(b *testing.B, name string, group func(*Delivery) string, n int) float64 {
-	m := c.joinWith([]kgo.Opt{kgo.ConsumerGroup(name)})
-	ctx, cancel := context.WithCancel(b.Context())
-	var first time.Time
-	var handled atomic.Int64
-	var last sync.Map // the value of each key's latest record
-	r := &Receiver{Guard: newGuard(b), Group: group, Logger: slog.New(slog.DiscardHandler), Handle: func(_ context.Context, d *Delivery) error {
-		time.Sleep(5 * time.Millisecond)
-		key, value := string(d.record.Key), string(d.record.Value)
-		if before, ok := last.Swap(key, value); ok != (value != "0") || ok && fmt.Sprint(before) != previous(value) {
-			b.Errorf("key %s: record %s came after %v", key, value, before)
-		}
-		if handled.Add(1) == int64(n) {
-			cancel()
-		}
-		return nil
-	}}
-	require.NoError(b, r.Consume(ctx, 64, func(ctx context.Context) (*Delivery, error) {
-		d, err := m.Next(ctx)
-		if first.IsZero() {
-			first = time.Now()
-		}
-		return d, err
-	}))
-	took := time.Since(first)
-	m.client.Close()
-	return float64(handled.Load()) / took.Seconds()
-}
-
-func previous(value string) string {
-	var n int
-	_, _ = fmt.Sscan(value, &n)
-	return fmt.Sprint(n - 1)
-}
-
-// BenchmarkAgainstLoop drains a backlog in turns with Run and with a plain loop, which polls a
-// batch, handles it on 32 goroutines and commits. Handlers do nothing, and a round trip takes 2 ms.
-// Each is timed from its first record to its last commit. Only Run keeps the order of keys and has
-// a guard.
-func BenchmarkAgainstLoop(b *testing.B) {
-	const partitions, workers = 3, 32
-	backlog := 30_000
+// fill writes the records, fewer under -short. Each value begins with its number within its key.
+func (l *backlog) fill(b *testing.B, brokers []string) *realTopic {
 	if testing.Short() {
-		backlog = 300
+		l.partitions, l.keys, l.records = min(l.partitions, 10), 100, 300
 	}
-	c := newTCPCluster(b, partitions)
-	proxies := make(map[string]*testproxy.Proxy)
-	for _, address := range c.ListenAddrs() {
-		proxies[address] = testproxy.New(b, address)
-		proxies[address].SetLatency(2 * time.Millisecond)
+	topic := newRealTopic(b, brokers, l.partitions)
+	for i := range l.records {
+		key := i % l.keys
+		r := withID(strconv.Itoa(i), noise(l.size))
+		r.Key, r.Partition, r.Value[0] = fmt.Append(nil, key), int32(key%l.partitions), byte(i/l.keys)
+		topic.client.Produce(b.Context(), r, func(_ *kgo.Record, err error) {
+			if err != nil {
+				b.Error(err)
+			}
+		})
 	}
-	dialer := kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
-		return c.dial(ctx, network, proxies[address].Addr())
-	})
-	records := make([]*kgo.Record, backlog)
-	for i := range records {
-		records[i] = withID(fmt.Sprint(i), noise(100))
-		records[i].Key, records[i].Partition = fmt.Append(nil, i%999), int32(i%partitions)
-	}
-	require.NoError(b, c.producer.ProduceSync(b.Context(), records...).FirstErr())
-	groups := 0
-	newGroup := func() []kgo.Opt {
-		groups++
-		return c.opts(dialer, kgo.ConsumerGroup(fmt.Sprint(group, groups)))
-	}
-	var run, loop32, loop500 time.Duration // 500 is the Java client's max.poll.records
-	for b.Loop() {
-		run += drainWithRun(b, newGroup(), newGuard(b), workers, backlog)
-		loop32 += drainWithLoop(b, newGroup(), 32, workers, backlog)
-		loop500 += drainWithLoop(b, newGroup(), 500, workers, backlog)
-	}
-	b.ReportMetric(float64(b.N*backlog)/run.Seconds(), "records/s")
-	b.ReportMetric(loop32.Seconds()/run.Seconds(), "times-loop-of-32")
-	b.ReportMetric(loop500.Seconds()/run.Seconds(), "times-loop-of-500")
+	require.NoError(b, topic.client.Flush(b.Context()))
+	return topic
 }
 
-func drainWithRun(b *testing.B, opts []kgo.Opt, guard idem.IdempotencyGuard, workers, backlog int) time.Duration {
+// drain returns the time from the first record to the last commit, and the most that the heap has held.
+// It fails if the records of a key aren't handled in order.
+func (l *backlog) drain(b *testing.B, opts []kgo.Opt) (took time.Duration, peak uint64) {
 	ctx, stop := context.WithCancel(b.Context())
 	defer stop()
-	start := sync.OnceValue(time.Now)
+	start, next := sync.OnceValue(time.Now), make([]byte, l.keys)
 	var handled atomic.Int64
-	r := &Receiver{Guard: guard, Group: ByKey, Handle: func(context.Context, *Delivery) error {
+	r := &Receiver{Guard: newGuard(b), Group: ByKey, Handle: func(_ context.Context, d *Delivery) error {
 		start()
-		if handled.Add(1) == int64(backlog) {
+		time.Sleep(l.handler)
+		key, _ := strconv.Atoi(string(d.record.Key))
+		if d.record.Value[0] != next[key] {
+			b.Errorf("key %d: record %d came in place of %d", key, d.record.Value[0], next[key])
+		}
+		next[key]++
+		if handled.Add(1) == int64(l.records) {
 			stop()
 		}
 		return nil
 	}}
-	require.NoError(b, Run(ctx, opts, r, workers, WithID(HeaderID("id"))))
-	return time.Since(start())
+	var sampler sync.WaitGroup
+	sampler.Go(func() {
+		heap := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}}
+		for runtime.GC(); backoff.Sleep(ctx, 10*time.Millisecond); {
+			metrics.Read(heap)
+			peak = max(peak, heap[0].Value.Uint64())
+		}
+	})
+	require.NoError(b, Run(ctx, opts, r, l.workers, WithID(HeaderID("id"))))
+	took = time.Since(start())
+	sampler.Wait()
+	return took, peak
+}
+
+// benchmarkAgainstLoop drains a backlog in turns with Run and with a plain loop, which polls a
+// batch, handles it on 32 goroutines and commits. Handlers do nothing, and a round trip takes 2 ms.
+// Only Run keeps the order of keys and has a guard.
+func benchmarkAgainstLoop(b *testing.B, brokers []string) {
+	l := backlog{partitions: 3, keys: 999, records: 30_000, size: 100, workers: 32}
+	topic, proxy := l.fill(b, brokers), testproxy.New(b, brokers[0])
+	proxy.SetLatency(2 * time.Millisecond)
+	dialer := kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, proxy.Addr())
+	})
+	var run, loop32, loop500 time.Duration // 500 is the Java client's max.poll.records
+	var rounds int
+	for range testkit.Rounds(b) {
+		took, _ := l.drain(b, topic.opts(dialer))
+		run, rounds = run+took, rounds+1
+		loop32 += drainWithLoop(b, topic.opts(dialer), 32, l.workers, l.records)
+		loop500 += drainWithLoop(b, topic.opts(dialer), 500, l.workers, l.records)
+	}
+	b.ReportMetric(float64(rounds*l.records)/run.Seconds(), "records/s")
+	b.ReportMetric(loop32.Seconds()/run.Seconds(), "times-loop-of-32")
+	b.ReportMetric(loop500.Seconds()/run.Seconds(), "times-loop-of-500")
 }
 
 func drainWithLoop(b *testing.B, opts []kgo.Opt, batch, workers, backlog int) time.Duration {
