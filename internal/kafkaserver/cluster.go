@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/idem-go/idem/internal/testkit"
 )
@@ -17,6 +18,8 @@ const (
 	clusterID = "idem-test-cluster-0000"
 	// controllerID is the node id of a controller that is no broker.
 	controllerID = 100
+	// startPatience is long, since a start takes seconds of CPU, which other tests want too.
+	startPatience = 5 * testkit.Patience
 )
 
 // Cluster is a cluster of a test's own. Its brokers have the node ids 0, 1 and so on, which are also
@@ -130,14 +133,16 @@ func (c *Cluster) launch(n *node) {
 
 func (c *Cluster) await(n *node) {
 	c.t.Helper()
-	testkit.Eventually(c.t, fmt.Sprintf("Kafka's node %d is to start", n.id), func() bool {
+	deadline := time.After(startPatience)
+	for !strings.Contains(n.log.String(), "Kafka Server started") {
 		select {
 		case <-n.exited:
-			c.t.Fatalf("Kafka's node %d did not start:\n%s", n.id, n.log)
-		default:
+			c.t.Fatalf("Kafka's node %d has ended as it started:\n%s", n.id, n.log)
+		case <-deadline:
+			c.t.Fatalf("Kafka's node %d has not started in %v:\n%s", n.id, startPatience, n.log)
+		case <-time.After(20 * time.Millisecond):
 		}
-		return strings.Contains(n.log.String(), "Kafka Server started")
-	})
+	}
 }
 
 func (c *Cluster) end(n *node, signal syscall.Signal) {
