@@ -79,17 +79,17 @@ func TestPublishingGoesOnInARecreatedTopic(t *testing.T) {
 // sequence numbers over, the broker would confirm the next record as a duplicate, and drop it.
 func TestARecreatedTopicDropsNoConfirmedRecord(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		c := newCluster(t, 2, kfake.NumBrokers(1)) // a new leader would tell the client at once
+		c := newCluster(t, 3, kfake.NumBrokers(1)) // a new leader would tell the client at once
 		client := c.client(kgo.MaxVersions(kversion.V3_9_0()), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		p := newProducer(client, nil)
 		write := func(partition int32, value string) error {
 			return p.write(t.Context(), &kgo.Record{Topic: topic, Partition: partition, Value: []byte(value)})
 		}
 		require.NoError(t, write(0, "old"))
-		c.recreateTopic(topic, 2)
+		c.recreateTopic(topic, 3)
 		require.NoError(t, write(1, "unnoticed"))
 		client.ForceMetadataRefresh()
-		testkit.Eventually(t, "the client is to notice", func() bool { return write(0, "unnoticed") != nil })
+		testkit.Eventually(t, "the client is to notice", func() bool { return write(2, "unnoticed") != nil })
 		require.NoError(t, write(1, "noticed"))
 		assert.Equal(t, []string{"noticed", "unnoticed"}, storedValues(t, client, topic))
 	})
