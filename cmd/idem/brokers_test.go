@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
@@ -29,6 +30,7 @@ import (
 	"github.com/idem-go/idem/adapters/idemredis"
 	"github.com/idem-go/idem/adapters/idemsqs"
 	"github.com/idem-go/idem/idemid"
+	"github.com/idem-go/idem/internal/kafkaserver"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -157,30 +159,51 @@ func newKafka(t *testing.T) *queues {
 	return q
 }
 
+// newKafkaWithClient uses Apache Kafka if IDEM_KAFKA_BROKERS is set, and else kfake.
 func newKafkaWithClient(t *testing.T) (*queues, *kgo.Client) {
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "orders", "orders.dead"), kfake.AllowAutoTopicCreation())
+	if !kafkaserver.HasShared() {
+		return newFakeKafka(t)
+	}
+	return newTopics(t, kafkaserver.Shared(t).Brokers[0], testkit.Name())
+}
+
+// newFakeKafka is for tests whose topics have fixed names.
+func newFakeKafka(t *testing.T) (*queues, *kgo.Client) {
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.AllowAutoTopicCreation())
 	require.NoError(t, err)
 	t.Cleanup(cluster.Close)
-	seeds := kgo.SeedBrokers(cluster.ListenAddrs()...)
-	client, err := kgo.NewClient(seeds, kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	return newTopics(t, cluster.ListenAddrs()[0], "orders")
+}
+
+func newTopics(t *testing.T, broker, topic string) (*queues, *kgo.Client) {
+	seeds, dead := kgo.SeedBrokers(broker), topic+".dead"
+	client, err := kgo.NewClient(seeds, kgo.MetadataMinAge(10*time.Millisecond), kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, err)
 	t.Cleanup(client.Close)
 	admin, published := kadm.NewClient(client), 0
+	created, err := admin.CreateTopics(t.Context(), 1, 1, nil, topic, dead)
+	require.NoError(t, err)
+	require.NoError(t, created.Error())
+	t.Cleanup(func() { _, _ = admin.DeleteTopics(context.Background(), topic, dead) })
+	testkit.Eventually(t, "the topics are to have leaders", func() bool {
+		ends, err := admin.ListEndOffsets(t.Context(), topic, dead)
+		return err == nil && ends.Error() == nil
+	})
 	return &queues{
-		shell: brokerShell("kafka://" + cluster.ListenAddrs()[0]), dead: "orders.dead", origin: "orders",
+		shell: brokerShell("kafka://" + broker), dead: dead, origin: topic,
 		property: map[string]any{"key": "alice"},
 		publish: func(id, body string) {
-			record := &kgo.Record{Topic: "orders", Key: []byte("alice"), Value: []byte(body), Headers: []kgo.RecordHeader{{Key: "id", Value: []byte(id)}}}
+			record := &kgo.Record{Topic: topic, Key: []byte("alice"), Value: []byte(body), Headers: []kgo.RecordHeader{{Key: "id", Value: []byte(id)}}}
 			require.NoError(t, client.ProduceSync(t.Context(), record).FirstErr())
 			published++
 		},
 		consume: consumer(t, func(ctx context.Context, r *idemkafka.Receiver) error {
-			clientOpts := []kgo.Opt{seeds, kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders")}
-			return idemkafka.Run(ctx, clientOpts, r, 1, idemkafka.WithIDFrom(idHeader), idemkafka.WithDeadLetterTopic("orders.dead"))
+			clientOpts := []kgo.Opt{seeds, kgo.ConsumerGroup(topic), kgo.ConsumeTopics(topic)}
+			return idemkafka.Run(ctx, clientOpts, r, 1, idemkafka.WithIDFrom(idHeader), idemkafka.WithDeadLetterTopic(dead))
 		}),
 		count: func() int {
-			ends, _ := admin.ListEndOffsets(t.Context(), "orders")
-			return int(ends["orders"][0].Offset) - published
+			ends, _ := admin.ListEndOffsets(t.Context(), topic)
+			return int(ends[topic][0].Offset) - published
 		},
 		exists: func(name string) bool {
 			topics, err := admin.ListTopics(t.Context())

@@ -1,10 +1,13 @@
 package main
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestARedriveToACompactedTopicWarns(t *testing.T) {
@@ -14,7 +17,10 @@ func TestARedriveToACompactedTopicWarns(t *testing.T) {
 	require.NotContains(t, q.run(t, exitUsage, "dlq", "redrive", q.dead).stderr, "compacted")
 	_, err := kadm.NewClient(client).AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "cleanup.policy", Value: new("compact")}}, q.origin)
 	require.NoError(t, err)
-	require.Contains(t, q.run(t, exitUsage, "dlq", "redrive", q.dead).stderr, `"orders" is compacted`, "before the question")
-	require.Contains(t, q.run(t, exitUsage, "dlq", "redrive", q.dead, "--to", q.origin).stderr, `"orders" is compacted`)
+	warning := `"` + q.origin + `" is compacted`
+	testkit.Eventually(t, "the broker is to learn of it, and the warning to come before the question", func() bool {
+		return strings.Contains(q.run(t, exitUsage, "dlq", "redrive", q.dead).stderr, warning)
+	})
+	require.Contains(t, q.run(t, exitUsage, "dlq", "redrive", q.dead, "--to", q.origin).stderr, warning)
 	require.Contains(t, q.run(t, 0, "dlq", "redrive", q.dead, "--yes").stderr, "compacted")
 }

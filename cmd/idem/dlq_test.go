@@ -117,8 +117,8 @@ func TestSwappedTopicsGetAWarning(t *testing.T) {
 	t.Parallel()
 	q := newKafka(t)
 	q.publish("m1", "{}")
-	out := q.run(t, 0, "dlq", "redrive", "orders", "--to", "orders.dead", "--yes")
-	require.Contains(t, out.stderr, `Warning: "orders.dead" has got messages that may not be its own: 1 without an origin.`)
+	out := q.run(t, 0, "dlq", "redrive", q.origin, "--to", q.dead, "--yes")
+	require.Contains(t, out.stderr, `Warning: "`+q.dead+`" has got messages that may not be its own: 1 without an origin.`)
 }
 
 func TestARedriveCompressesOnlyWhatIsTooLarge(t *testing.T) {
@@ -127,11 +127,11 @@ func TestARedriveCompressesOnlyWhatIsTooLarge(t *testing.T) {
 	q.reject("small", "no such customer", strings.Repeat("x", 10_000))
 	large := &kgo.Record{Topic: q.dead, Value: make([]byte, 2<<20)}
 	seeds := kgo.SeedBrokers(client.OptValue(kgo.SeedBrokers).([]string)...)
-	other, err := kgo.NewClient(seeds, kgo.ProducerBatchMaxBytes(4<<20), kgo.ConsumeTopics("orders"))
+	other, err := kgo.NewClient(seeds, kgo.ProducerBatchMaxBytes(4<<20), kgo.ConsumeTopics(q.origin))
 	require.NoError(t, err)
 	defer other.Close()
 	require.NoError(t, other.ProduceSync(t.Context(), large).FirstErr())
-	q.run(t, 0, q.redrive("--to", "orders", "--yes")...)
+	q.run(t, 0, q.redrive("--to", q.origin, "--yes")...)
 
 	var codecs []kgo.CompressionCodecType
 	for len(codecs) < 3 {

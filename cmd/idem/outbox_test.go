@@ -157,7 +157,7 @@ func TestParkedMessagesAreResolved(t *testing.T) {
 
 func TestAFailingMessageIsFoundAndDiscardedOnlyByItsSeq(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, d *database) {
-		_, client := newKafkaWithClient(t)
+		_, client := newFakeKafka(t)
 		outbox := d.migrated(t).stick(t, client)
 		require.Regexp(t, `seq 2 to "reciepts".*UNKNOWN_TOPIC`, requireFindings(t, d.shell, "outbox warning parked", "outbox warning failing"))
 		require.Equal(t, []string{"2"}, field(d.json(t, 0, "outbox", "failing", "events"), "seq"))

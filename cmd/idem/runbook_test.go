@@ -45,7 +45,7 @@ func words(screen string) (lines []string) {
 // incident sets up what the runbook's commands find.
 func incident(t *testing.T) shell {
 	d := newSQLite(t).migrated(t)
-	q, client := newKafkaWithClient(t)
+	q, client := newFakeKafka(t)
 	handled(t, d.store, messageClaim("order-17"))
 	begun(t, d.store, idemstore.Claim{ID: idemstore.NewID("http", "pay", "alice", "key-4"), Token: idemstore.NewToken()})
 	d.stick(t, client)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"github.com/segmentio/kafka-go"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 
@@ -19,6 +20,7 @@ func TestKills(t *testing.T) { kafkatest.TestKills(t, serve) }
 
 func TestPublisher(t *testing.T) {
 	kafkatest.TestPublisher(t, func(t *testing.T, broker string) idemoutbox.Publisher {
+		kafka.DefaultTransport.(*kafka.Transport).CloseIdleConnections() // it remembers a broker's topics, and the test's is new
 		publisher, closePublisher := newPublisher(broker)
 		t.Cleanup(func() { require.NoError(t, closePublisher()) })
 		return publisher

@@ -1,4 +1,5 @@
-// Package kafkatest tests the examples for Kafka clients, on kfake and PostgreSQL.
+// Package kafkatest tests the examples for Kafka clients, on PostgreSQL and kfake. If
+// IDEM_KAFKA_BROKERS is set, Apache Kafka takes the place of kfake.
 package kafkatest
 
 import (
@@ -7,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"testing"
+	"time"
 
 	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
 	"github.com/stretchr/testify/require"
@@ -24,6 +26,7 @@ type Serve func(ctx context.Context, broker, databaseURL string) error
 // TestService tests a service without kills.
 func TestService(t *testing.T, serve Serve) {
 	t.Parallel()
+	broker := privateBroker(t)
 	for name, test := range map[string]func(*world, Serve){
 		"duplicates and poison": (*world).testPoison,
 		"a stop":                (*world).testStop,
@@ -31,8 +34,10 @@ func TestService(t *testing.T, serve Serve) {
 		"moving to idemkafka":   (*world).testMove,
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(newWorld(t, 1), serve)
+			if broker == "" { // each has a kfake of its own
+				t.Parallel()
+			}
+			test(newWorld(t, broker, 1), serve)
 		})
 	}
 }
@@ -100,7 +105,7 @@ func (w *world) testAborted(serve Serve) {
 // world is a cluster with the service's topics, and a schema.
 type world struct {
 	t           *testing.T
-	cluster     *kfake.Cluster
+	fake        *kfake.Cluster // nil on Apache Kafka
 	broker      string
 	client      *kgo.Client
 	db          *sql.DB
@@ -108,17 +113,8 @@ type world struct {
 	databaseURL string
 }
 
-func newCluster(t *testing.T, partitions int32) *world {
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(partitions, "orders", "orders.dead", "billed"))
-	require.NoError(t, err)
-	t.Cleanup(cluster.Close)
-	w := &world{t: t, cluster: cluster, broker: cluster.ListenAddrs()[0]}
-	w.client = w.connect()
-	return w
-}
-
-func newWorld(t *testing.T, partitions int32) *world {
-	w := newCluster(t, partitions)
+func newWorld(t *testing.T, broker string, partitions int32) *world {
+	w := newCluster(t, broker, partitions, "orders", "orders.dead", "billed")
 	w.schema, w.databaseURL = testkit.PostgresSchema(t)
 	var err error
 	w.db, err = sql.Open("pgx", w.databaseURL)
@@ -128,7 +124,7 @@ func newWorld(t *testing.T, partitions int32) *world {
 }
 
 func (w *world) connect(opts ...kgo.Opt) *kgo.Client {
-	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(w.broker))...)
+	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(w.broker), kgo.MetadataMinAge(10*time.Millisecond))...)
 	require.NoError(w.t, err)
 	w.t.Cleanup(client.Close)
 	return client
@@ -164,29 +160,6 @@ func (w *world) owed() int {
 func (w *world) awaitOwed(cents int) {
 	testkit.Eventually(w.t, fmt.Sprint(cents, " cents are to be owed"), func() bool { return w.owed() >= cents })
 	require.Equal(w.t, cents, w.owed())
-}
-
-// committed returns the sum of the group's offsets.
-func (w *world) committed() (sum int64) {
-	for _, commit := range w.cluster.GroupInfo("billing").Commits["orders"] {
-		sum += commit.Offset
-	}
-	return sum
-}
-
-// read returns what a topic has now.
-func (w *world) read(topic string) (records []*kgo.Record) {
-	var n int64
-	for _, p := range w.cluster.PartitionInfos(topic) {
-		n += p.HighWatermark
-	}
-	consumer := w.connect(kgo.ConsumeTopics(topic))
-	for int64(len(records)) < n {
-		fetches := consumer.PollFetches(w.t.Context())
-		require.NoError(w.t, fetches.Err())
-		records = append(records, fetches.Records()...)
-	}
-	return records
 }
 
 // events waits until all events are published, and returns them without the duplicates that their ids show.

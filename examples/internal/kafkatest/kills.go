@@ -25,7 +25,7 @@ func TestKills(t *testing.T, serve Serve) {
 		t.Fatal(serve(t.Context(), broker, os.Getenv(databaseVariable)))
 	}
 	const orders, kills = 600, 15
-	w := newWorld(t, 3)
+	w := newWorld(t, privateBroker(t), 3)
 	var records []*kgo.Record
 	for i := range orders {
 		r := order(fmt.Sprint("order ", i), fmt.Sprint("account ", i), 1)

@@ -29,15 +29,18 @@ import (
 func TestPublisher(t *testing.T, open func(t *testing.T, broker string) idemoutbox.Publisher) {
 	t.Parallel()
 	idemtest.TestPublisher(t, func(t *testing.T) idemtest.PublisherSetup {
-		w := newCluster(t, 1)
-		w.cluster.ControlKey(int16(kmsg.Produce), func(req kmsg.Request) (kmsg.Response, error, bool) {
-			assert.EqualValues(t, -1, req.(*kmsg.ProduceRequest).Acks, "all replicas must confirm")
-			return nil, nil, false
-		})
-		consumer := w.connect(kgo.ConsumeTopics("billed"))
+		topic := testkit.Name()
+		w := newCluster(t, sharedBroker(t), 1, topic)
+		if w.fake != nil {
+			w.fake.ControlKey(int16(kmsg.Produce), func(req kmsg.Request) (kmsg.Response, error, bool) {
+				assert.EqualValues(t, -1, req.(*kmsg.ProduceRequest).Acks, "all replicas must confirm")
+				return nil, nil, false
+			})
+		}
+		consumer := w.connect(kgo.ConsumeTopics(topic))
 		return idemtest.PublisherSetup{
 			Publisher: open(t, w.broker),
-			Topic:     "billed",
+			Topic:     topic,
 			Receive: func(ctx context.Context) (idemoutbox.Message, error) {
 				fetches := consumer.PollRecords(ctx, 1)
 				if err := fetches.Err(); err != nil {
@@ -58,15 +61,16 @@ func TestPublisher(t *testing.T, open func(t *testing.T, broker string) idemoutb
 			hash.Write(key)
 			return hash.Sum32()
 		})))
-		w, msgs := newCluster(t, 12), make([]idemoutbox.Message, 100)
+		topic := testkit.Name()
+		w, msgs := newCluster(t, sharedBroker(t), 12, topic), make([]idemoutbox.Message, 100)
 		for i := range msgs {
-			msgs[i] = idemoutbox.Message{ID: fmt.Sprint(i), Topic: "billed", Key: fmt.Sprint("account ", i)}
+			msgs[i] = idemoutbox.Message{ID: fmt.Sprint(i), Topic: topic, Key: fmt.Sprint("account ", i)}
 		}
 		for _, publisher := range []idemoutbox.Publisher{open(t, w.broker), idemkafka.NewPublisher(w.connect(partitioner))} {
 			require.Equal(t, make([]error, len(msgs)), publisher.Publish(t.Context(), msgs))
 		}
 		places := make(map[string]bool)
-		for _, r := range w.read("billed") {
+		for _, r := range w.read(topic) {
 			places[fmt.Sprint(r.Partition, " ", string(r.Key))] = true
 		}
 		require.Len(t, places, len(msgs), "each key has one partition")
