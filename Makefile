@@ -48,6 +48,12 @@ test-slow-servers: ## the same with the long and slow tests, except the soaks an
 test-servers test-slow-servers: services $(gotestsum)
 	@for round in $(SERVERS); do scripts/servers test $$(echo $$round | tr + ' ') || exit; done
 
+# Some slow tests start a cluster of the version that has a fault.
+.PHONY: kafka-jars
+test-slow-go test-slow-servers: kafka-jars
+kafka-jars:
+	@scripts/servers install kafka44 kafka39
+
 .PHONY: test-slow
 test-slow: test-slow-go test-slow-servers narrow mutants test-released ## the slow tier: test-slow-go, test-slow-servers, narrow, mutants, test-released
 

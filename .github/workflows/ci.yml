@@ -13,7 +13,7 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    # A bare Debian with Go, as root: .ci/run installs and starts the rest.
+    # A bare Debian with Go, as root: .ci/run installs and starts the rest. Kafka's Java and Maven come by micromamba.
     container: golang:1.26-bookworm
     timeout-minutes: 240
     steps:
