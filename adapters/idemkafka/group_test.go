@@ -76,15 +76,15 @@ func TestNothingIsLostWhenAMemberIsKilled(t *testing.T) {
 		}
 		c.joinWith([]kgo.Opt{wires.dialer(), kgo.SessionTimeout(2 * time.Second)}).consume(&Receiver{Group: ByKey, Drain: time.Nanosecond,
 			Handle: func(ctx context.Context, d *Delivery) error {
-				if first.add(idOf(d)); len(first.Items()) > 150 {
+				if d.offset() == 50 {
 					<-ctx.Done() // in the middle of its work
 					return ctx.Err()
 				}
-				return nil
+				return first.handle(ctx, d)
 			}})
-		testkit.Eventually(t, "half of the records are to run", func() bool {
-			return len(first.Items()) >= 150 && c.committed(0).Offset+c.committed(1).Offset+c.committed(2).Offset > 0
-		})
+		for p := range int32(3) {
+			c.waitForCommit(p, 50)
+		}
 		wires.refuse()
 
 		c.join().consume(&Receiver{Group: ByKey, Handle: second.handle})
@@ -92,11 +92,11 @@ func TestNothingIsLostWhenAMemberIsKilled(t *testing.T) {
 			c.waitForCommit(p, 100)
 		}
 		handled := make(map[string]bool)
-		for _, id := range append(first.Items()[:150], second.Items()...) {
+		for _, id := range append(first.Items(), second.Items()...) {
 			handled[id] = true
 		}
 		assert.Len(t, handled, 300)
-		assert.Less(t, len(second.Items()), 300, "what was committed doesn't run again")
+		assert.LessOrEqual(t, len(second.Items()), 150, "what was committed doesn't run again")
 	})
 }
 
