@@ -30,6 +30,9 @@
 // offsets. A member that begins at such a commit warns, and goes on from there, since a mirror's
 // copied commits look the same.
 //
+// If a topic that idem writes to is recreated, or the permission Write is granted late, idem warns and
+// goes on with a client of its own. The metrics of the program's client then leave out those writes.
+//
 // # Noticing an outage
 //
 // A consumer requests its topics' metadata from the group's coordinator every 2 seconds. It warns
