@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"time"
@@ -71,7 +72,11 @@ func (s *Source) commitSoon() {
 func (s *Source) lastCommit() error {
 	start := time.Now()
 	for attempt := 1; ; attempt++ {
+		s.resolveDoubts()
 		err := s.commit(context.Background())
+		if topics := s.topicsInDoubt(); err == nil && len(topics) > 0 {
+			return fmt.Errorf("the topics %q were left out, since they may have been deleted", topics)
+		}
 		if err == nil || attempt == lastCommitAttempts || time.Since(start) >= commitTimeout {
 			return err
 		}
@@ -171,6 +176,27 @@ func (s *Source) checkTopics(resp *kmsg.MetadataResponse) {
 				p.inDoubt = err != nil || hasIDs && p.log.topic != t.TopicID
 				s.update(p)
 			}
+		}
+	}
+}
+
+// topicsInDoubt returns those that have something to commit.
+func (s *Source) topicsInDoubt() (topics []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range s.assigned {
+		if p.inDoubt && p.changed && !slices.Contains(topics, p.topic) {
+			topics = append(topics, p.topic)
+		}
+	}
+	return topics
+}
+
+// resolveDoubts checks the topics now, for a commit that can't wait for the next probe.
+func (s *Source) resolveDoubts() {
+	if topics := s.topicsInDoubt(); len(topics) > 0 {
+		if resp, err := s.requestMetadata(context.Background(), topics); err == nil { // otherwise they stay in doubt
+			s.checkTopics(resp)
 		}
 	}
 }

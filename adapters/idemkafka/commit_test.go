@@ -90,6 +90,20 @@ func TestAMissingTopicIsLeftOutOfCommitsUntilItsIDIsChecked(t *testing.T) {
 	})
 }
 
+func TestTheLastCommitChecksATopicThatWasMissing(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.produce(0, "", "a")
+		m := c.join(WithCommitInterval(time.Hour))
+		d := m.next()
+		c.waitForCommit(0, 0)
+		c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetCommit}, Topic: topic, Err: kerr.UnknownTopicOrPartition})
+		require.NoError(t, d.Ack(t.Context()))
+		m.client.Close()
+		assert.EqualValues(t, 1, c.committed(0).Offset)
+	})
+}
+
 func TestACommitForAnotherTopicIsWarnedOfAndObeyed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c, log := newCluster(t, 1), &testkit.Log{}

@@ -160,6 +160,19 @@ func TestLargeRecordsKeepAllWorkersBusy(t *testing.T) {
 	})
 }
 
+func TestWhatUnsettledRecordsLeaveOfTheMemoryIsReadAhead(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		m := c.join()
+		m.maxBytes = 100_000
+		c.write(withID("a", nil), withID("b", make([]byte, 70_000)))
+		m.next()
+		assert.Empty(t, m.client.PauseFetchPartitions(nil))
+		c.write(withID("c", make([]byte, 70_000)))
+		testkit.Eventually(t, "the partition is to be paused", func() bool { return len(m.client.PauseFetchPartitions(nil)) == 1 })
+	})
+}
+
 func TestAPartitionThatHasStoppedIsLogged(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c, log := newCluster(t, 1), &testkit.Log{}

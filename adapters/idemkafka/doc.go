@@ -19,8 +19,8 @@
 //
 // # Memory
 //
-// A consumer holds 64 KiB for each of Receiver.MaxUnsettled, and at most 64 MiB. Half of that is for
-// reading ahead, and half for unsettled records, though each partition may have 1 MiB of those. Fetches
+// A consumer holds 64 KiB for each of Receiver.MaxUnsettled, and at most 64 MiB. Up to half of that
+// is for unsettled records, though each partition may have 1 MiB of those. The rest is read ahead. Fetches
 // under way come on top: see kgo.FetchMaxBytes and kgo.FetchMaxPartitionBytes, which count compressed bytes.
 //
 // # Recreated topics and mirrors

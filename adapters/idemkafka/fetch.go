@@ -98,10 +98,11 @@ func (s *Source) update(p *partition) {
 	s.signal()
 }
 
-// throttle pauses the fetching of a partition that has its part of the memory for reading ahead, and resumes it when
+// throttle pauses the fetching of a partition that has filled its part of the memory, and resumes it when
 // half of that is handed out. Locked.
 func (s *Source) throttle(p *partition) {
-	ahead, limit := p.queuedBytes, s.memory()/2/max(1, len(s.assigned))
+	part := s.memory() / max(1, len(s.assigned))
+	ahead, limit := p.queuedBytes, max(part/2, part-p.outBytes)
 	if !p.paused && ahead >= limit {
 		p.paused = true
 		s.client.PauseFetchPartitions(map[string][]int32{p.topic: {p.number}})
@@ -111,8 +112,8 @@ func (s *Source) throttle(p *partition) {
 	}
 }
 
-// memory returns how many bytes of records the source holds: half of them wait to be handed out, and
-// half are unsettled. Locked.
+// memory returns how many bytes of records the source holds. Up to half of them are unsettled, and the
+// others wait to be handed out. Locked.
 func (s *Source) memory() int {
 	if s.maxUnsettled < s.maxBytes/bytesPerRecord {
 		return s.maxUnsettled * bytesPerRecord

@@ -98,12 +98,13 @@ func (p *partition) cut(r *kgo.Record) {
 	p.log.epoch, p.settled = r.LeaderEpoch, p.settled.until(r.Offset)
 	p.next, p.markersEnd = min(p.next, r.Offset), min(p.markersEnd, r.Offset)
 	for n := len(p.queue) - 1; n >= 0 && p.queue[n].offset() >= r.Offset; n-- {
-		p.queuedBytes -= p.queue[n].size()
+		p.queuedBytes, p.next = p.queuedBytes-p.queue[n].size(), min(p.next, p.queue[n].span.from)
 		p.queue = slices.Delete(p.queue, n, n+1)
 	}
 	for n := len(p.out) - 1; n >= 0 && p.out[n].offset() >= r.Offset; n-- {
 		p.out[n].waitCtx.End()
 		p.out[n].runCtx.End()
+		p.next = min(p.next, p.out[n].span.from) // the gap before it goes to the next record
 		p.remove(n)
 	}
 }

@@ -208,6 +208,19 @@ func TestACutTakesTheRecordsThatTheLogHasLost(t *testing.T) {
 	assert.Zero(t, p.outBytes+p.queuedBytes+p.requeued)
 }
 
+func TestACutAfterAMarkerLeavesNoGap(t *testing.T) {
+	for _, handedOut := range []int{2, 4} {
+		p := assign(&partition{}, nil, 0, 1, 3, 4)
+		_, out := takeAll(p, handedOut)
+		fetch(p, 2, 3, 4)
+		_, fresh := takeAll(p, 10)
+		for _, d := range []*Delivery{out[0], out[1], fresh[3], fresh[4]} {
+			p.settle(d)
+		}
+		assert.Equal(t, offsets{{0, 5}}, p.settled)
+	}
+}
+
 func TestACommitBehindTheEndOfTheLogIsVoid(t *testing.T) {
 	commit := progress{logID{aTopic, 1}, offsets{{0, 8}, {9, 10}}}
 	p := assign(&partition{}, &commit, 4, 5)

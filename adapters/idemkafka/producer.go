@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/idem-go/idem/internal/adapter"
+	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/logging"
 )
 
@@ -26,6 +27,8 @@ type producer struct {
 	client *kgo.Client
 	logger *slog.Logger // nil for the default
 
+	replacements, soloReplacements backoff.Throttle
+
 	mu       sync.Mutex  // protects what follows
 	batching *kgo.Client // the program's client, or the one that has replaced it
 	retire   func()      // closes a replacement; nil for the program's client
@@ -33,6 +36,13 @@ type producer struct {
 	soloLock   chan struct{} // a lock whose wait can be canceled; protects what follows
 	solo       *soloClient   // made on demand
 	retireSolo func()
+}
+
+const replaceInterval = time.Second
+
+// mayReplace keeps a permission that stays missing from costing new connections for each write.
+func mayReplace(stuck error, throttle *backoff.Throttle) bool {
+	return errors.Is(stuck, kerr.UnknownTopicID) || throttle.Allow(replaceInterval)
 }
 
 func newProducer(client *kgo.Client, logger *slog.Logger) *producer {
@@ -109,7 +119,7 @@ func (p *producer) produceBatch(ctx context.Context, records []*kgo.Record) []er
 	p.mu.Unlock()
 	results := send(ctx, client, records...)
 	i := slices.IndexFunc(results, isStuck)
-	if i < 0 {
+	if i < 0 || !mayReplace(results[i], &p.replacements) {
 		return results
 	}
 	if replaced, err := p.replace(client); err != nil {
@@ -177,7 +187,7 @@ func (p *producer) produceSolo(ctx context.Context, r *kgo.Record) error {
 		p.solo, p.retireSolo = solo, retire
 	}
 	err := p.solo.write(ctx, r)
-	if isStuck(err) {
+	if isStuck(err) && mayReplace(err, &p.soloReplacements) {
 		p.retireSolo()
 		p.solo = nil
 	}

@@ -131,6 +131,21 @@ func TestWritingGoesOnAfterAGrant(t *testing.T) {
 	})
 }
 
+func TestAMissingPermissionCostsFewConnections(t *testing.T) {
+	simulateEach(t, writerOpts, func(t *testing.T, opts []kgo.Opt) {
+		c := newCluster(t, 1)
+		c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.InitProducerID}, Err: kerr.ClusterAuthorizationFailed, Count: -1})
+		wires, start := &wires{c: c}, time.Now()
+		p := NewPublisher(c.client(append(opts, wires.dialer())...))
+		for range 100 {
+			require.Error(t, publishOne(t, p, topic, "refused"))
+		}
+		wires.mu.Lock()
+		defer wires.mu.Unlock()
+		assert.Less(t, len(wires.conns), 10*int(2+time.Since(start)/replaceInterval))
+	})
+}
+
 // checkARefusedTimestampFailsAlone needs a topic of one partition that refuses timestamps that are
 // two hours ahead.
 func checkARefusedTimestampFailsAlone(t *testing.T, client *kgo.Client, name string) {
