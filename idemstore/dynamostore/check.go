@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	"github.com/aws/aws-sdk-go-v2/service/dynamodb"
 	"github.com/aws/aws-sdk-go-v2/service/dynamodb/types"
 	"github.com/aws/smithy-go"
@@ -19,10 +20,29 @@ import (
 // Check returns an error if the table is missing, has another key, or has no TTL on "expiration", or
 // if a permission is missing. It writes, reads and removes a trial claim. Call it at the start, which
 // also opens a connection before the first message needs one.
+//
+// A step that DynamoDB throttles, as when many functions start at once, is logged and left out.
 func (s *Store) Check(ctx context.Context) error {
 	if s.client == nil {
 		return errors.New("dynamostore: the client is nil")
 	}
+	if err := s.validate(); err != nil {
+		return err
+	}
+	impatient := &Store{client: s.client, table: s.table, now: s.now, requestOptions: []func(*dynamodb.Options){
+		func(o *dynamodb.Options) { o.Retryer = unlessThrottled{o.Retryer} },
+	}}
+	return impatient.checkSteps(ctx)
+}
+
+// unlessThrottled retries like the client's own Retryer, but doesn't wait for throttling to end.
+type unlessThrottled struct{ aws.Retryer }
+
+func (r unlessThrottled) IsErrorRetryable(err error) bool {
+	return !isThrottled(err) && r.Retryer.IsErrorRetryable(err)
+}
+
+func (s *Store) checkSteps(ctx context.Context) error {
 	token := idemstore.NewToken()
 	trial := idemstore.Claim{ID: idemstore.NewID("check", string(token[:])), Token: token}
 	for _, step := range []struct {
@@ -38,7 +58,7 @@ func (s *Store) Check(ctx context.Context) error {
 		switch err := step.try(); {
 		case errorCode(err) == "AccessDeniedException":
 			return fmt.Errorf("dynamostore: the permission dynamodb:%s is missing: %w", step.action, err)
-		case errorCode(err) == "ThrottlingException": // descriptions have low limits, which many cold starts exceed
+		case isThrottled(err):
 			logging.Log(ctx, nil, slog.LevelWarn, "dynamostore: a check was throttled, and is left out", "action", step.action)
 		case err != nil:
 			return err
@@ -49,7 +69,7 @@ func (s *Store) Check(ctx context.Context) error {
 
 func (s *Store) checkKey(ctx context.Context) error {
 	const want = `the string partition key "id", and no sort key`
-	out, err := s.client.DescribeTable(ctx, &dynamodb.DescribeTableInput{TableName: &s.table})
+	out, err := s.client.DescribeTable(ctx, &dynamodb.DescribeTableInput{TableName: &s.table}, s.requestOptions...)
 	if hasType[*types.ResourceNotFoundException](err) {
 		return fmt.Errorf("the region %q has no such table; create it with %s: %w", s.client.Options().Region, want, err)
 	}
@@ -71,7 +91,7 @@ func (s *Store) checkKey(ctx context.Context) error {
 }
 
 func (s *Store) checkTTL(ctx context.Context) error {
-	out, err := s.client.DescribeTimeToLive(ctx, &dynamodb.DescribeTimeToLiveInput{TableName: &s.table})
+	out, err := s.client.DescribeTimeToLive(ctx, &dynamodb.DescribeTimeToLiveInput{TableName: &s.table}, s.requestOptions...)
 	if err != nil {
 		return err
 	}
@@ -83,6 +103,12 @@ func (s *Store) checkTTL(ctx context.Context) error {
 		return fmt.Errorf("the TTL attribute is %q, but must be %q", name, expirationName)
 	}
 	return nil
+}
+
+// isThrottled reports whether DynamoDB has throttled a request as a whole, which the SDK retries.
+func isThrottled(err error) bool {
+	_, ok := retry.DefaultThrottleErrorCodes[errorCode(err)]
+	return ok
 }
 
 // errorCode returns the name of DynamoDB's error, or "" if err isn't one.

@@ -2,6 +2,7 @@ package dynamostore_test
 
 import (
 	"context"
+	"errors"
 	"net/http"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -9,12 +10,11 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/dynamodb/types"
 
 	"github.com/idem-go/idem/idemhttp"
-	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/dynamostore"
 )
 
 func payments(ctx context.Context, client *dynamodb.Client, user func(*http.Request) string) (http.Handler, error) {
-	store := dynamostore.New(client, "idem_claims")
+	store := dynamostore.New(client, "idem_claims", dynamostore.WithReruns(12))
 	if err := store.Check(ctx); err != nil {
 		return nil, err
 	}
@@ -23,14 +23,33 @@ func payments(ctx context.Context, client *dynamodb.Client, user func(*http.Requ
 		return nil, err
 	}
 	return endpoint.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		err := dynamostore.Write(r.Context(), types.TransactWriteItem{Put: &types.Put{
-			TableName: aws.String("payments"),
-			Item:      map[string]types.AttributeValue{"id": &types.AttributeValueMemberS{Value: idemstore.IDFrom(r.Context())}},
-		}})
-		if err != nil {
+		switch err := spendCredit(r.Context(), client, user(r)); {
+		case errors.Is(err, errNoCredit):
+			http.Error(w, "no credit is left", http.StatusPaymentRequired)
+		case err != nil:
 			http.Error(w, "try again", http.StatusInternalServerError) // nothing is written
-			return
+		default:
+			w.WriteHeader(http.StatusCreated) // sent after the commit
 		}
-		w.WriteHeader(http.StatusCreated) // sent after the commit
 	})), nil
 }
+
+func spendCredit(ctx context.Context, client *dynamodb.Client, account string) error {
+	table, key := aws.String("accounts"), map[string]types.AttributeValue{"id": &types.AttributeValueMemberS{Value: account}}
+	out, err := client.GetItem(ctx, &dynamodb.GetItemInput{TableName: table, Key: key, ConsistentRead: aws.Bool(true)})
+	if err != nil {
+		return err
+	}
+	credits, ok := out.Item["credits"].(*types.AttributeValueMemberN)
+	if !ok || credits.Value == "0" {
+		return errNoCredit
+	}
+	return dynamostore.Write(ctx, types.TransactWriteItem{Update: &types.Update{
+		TableName: table, Key: key,
+		UpdateExpression:          aws.String("SET credits = credits - :one"),
+		ConditionExpression:       aws.String("credits = :read"), // if it fails, the handler runs again
+		ExpressionAttributeValues: map[string]types.AttributeValue{":read": credits, ":one": &types.AttributeValueMemberN{Value: "1"}},
+	}})
+}
+
+var errNoCredit = errors.New("the account has no credit")

@@ -1,6 +1,7 @@
 package dynamostore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,10 +25,14 @@ import (
 const (
 	// lease is how long the claim of a dead process keeps its work from running again.
 	lease = 15 * time.Second
+	// renewalInterval leaves a claim enough of its lease for one call.
+	renewalInterval = lease - callTimeout
 	// callTimeout bounds a call with its retries. The SDK has no limit of its own.
 	callTimeout = 10 * time.Second
 	// commitAttempts take a second or two, in which a dozen transactions on one item get their turns.
 	commitAttempts = 12
+	// DynamoDB grants capacity by the second, so a throttled commit pauses for a good part of one.
+	minThrottlePause, maxThrottlePause = 200 * time.Millisecond, time.Second
 )
 
 // InTx returns a Runner that commits the claim, the result, and what the work has passed to [Write]
@@ -39,8 +44,9 @@ const (
 // are made once even if the replicas' clocks differ.
 //
 // The work's reads aren't isolated, so give its writes conditions. A condition that fails is an error
-// of Run, and so is a write that DynamoDB finds invalid. A commit that conflicts with another is
-// repeated for a second or two. After that a conflict is [idem.Transient], like any other refusal.
+// of Run, unless [WithReruns] is set, and so is a write that DynamoDB finds invalid. A commit that
+// conflicts with another is repeated for a second or two, and a throttled one for 10 seconds, or until
+// the context ends. After that the error is [idem.Transient], like any other refusal.
 //
 // A Run inside the work of another one has a transaction of its own, which commits first. If it has
 // the same ID, in the same table, its error wraps [idem.ErrInvalidOption].
@@ -53,23 +59,39 @@ func (r inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, wo
 	if keep <= 0 {
 		return nil, fmt.Errorf("%w: dynamostore: keep is %v, but must be greater than 0", idem.ErrInvalidOption, keep)
 	}
+	if err := r.store.validate(); err != nil {
+		return nil, err
+	}
 	c.Token = idemstore.NewToken()
 	t := &transaction{store: r.store, claim: c, keep: keep}
 	defer t.release(ctx) //nolint:errcheck // it logs the error
 	if rec, err := t.begin(ctx); rec != nil || err != nil {
 		return rec, err
 	}
-	result, items, err := t.runWork(ctx, work)
-	if err != nil {
-		return nil, err
+	for run := 1; ; run++ {
+		result, items, err := t.runWork(ctx, work)
+		if err != nil {
+			return nil, err
+		}
+		err = t.commit(ctx, result, items)
+		if run <= r.store.reruns && hasLostRace(err, len(items)) && t.pause(ctx, racePause(run)) {
+			if err = t.changeToken(ctx); err == nil {
+				continue
+			}
+		}
+		return t.finish(ctx, err, len(items))
 	}
-	if err := t.commit(ctx, result, items); err != nil {
-		if rec, err := t.resolveFailure(ctx, err, len(items)); rec != nil || err != nil {
+}
+
+// finish returns the result of Run after the last commit.
+func (t *transaction) finish(ctx context.Context, commitErr error, writes int) (*idemstore.Record, error) {
+	if commitErr != nil {
+		if rec, err := t.resolveFailure(ctx, commitErr, writes); rec != nil || err != nil {
 			return rec, err
 		}
 	}
 	idemstore.Committed(ctx)
-	if len(items) == 0 && !r.store.warnedUnused.Swap(true) {
+	if writes == 0 && !t.store.warnedUnused.Swap(true) {
 		logging.Log(ctx, nil, slog.LevelWarn, "dynamostore: work has succeeded without calling Write; what it writes through the client is committed alone")
 	}
 	return nil, nil
@@ -81,6 +103,9 @@ type transaction struct {
 	claim idemstore.Claim
 	keep  time.Duration
 	held  bool // the table may have the claim as running
+
+	// renewAt spans all runs and pauses, each of which may be shorter than renewalInterval.
+	renewAt time.Time
 }
 
 // claims reports whether there is a claim. Work without an ID has none.
@@ -93,6 +118,7 @@ func (t *transaction) begin(ctx context.Context) (*idemstore.Record, error) {
 	}
 	limited, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	t.renewAt = time.Now().Add(renewalInterval)
 	won, err := t.store.Claim(limited, t.claim, lease)
 	t.held = won || err != nil && ctx.Err() != nil // a caller that hangs up will soon try again
 	if err != nil {
@@ -136,12 +162,13 @@ func (t *transaction) keepRenewing(ctx context.Context) (stop func()) {
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
-		for backoff.Sleep(working, lease/3) {
+		for backoff.Sleep(working, time.Until(t.renewAt)) {
 			limited, cancel := detach(ctx)
 			if _, err := t.store.Renew(limited, t.claim, lease); err != nil { // a lost claim shows at the commit
 				logging.Log(ctx, nil, slog.LevelWarn, "dynamostore: a claim can't be renewed", "error", err)
 			}
 			cancel()
+			t.renewAt = time.Now().Add(renewalInterval)
 		}
 	}()
 	return func() {
@@ -150,11 +177,49 @@ func (t *transaction) keepRenewing(ctx context.Context) (stop func()) {
 	}
 }
 
-// commit puts the claim last, so that the positions in DynamoDB's error are those of the work's writes.
-func (t *transaction) commit(ctx context.Context, result []byte, items []types.TransactWriteItem) error {
+// pause waits before another commit or run, and reports false if ctx ends first. The claim is renewed
+// meanwhile, but never beside a commit, which would conflict with the renewal.
+func (t *transaction) pause(ctx context.Context, d time.Duration) bool {
+	if t.claims() {
+		defer t.keepRenewing(ctx)()
+	}
+	return ctx.Err() == nil && backoff.Sleep(ctx, d)
+}
+
+// racePause spreads out the transactions that compete for an item.
+func racePause(attempt int) time.Duration {
+	return rand.N(backoff.Exponential(attempt, 20*time.Millisecond, 300*time.Millisecond))
+}
+
+// changeToken renews the claim under a new token, before a rerun. The SDK may have sent the failed
+// commit more than once. If a copy was committed, the change fails, and a copy that is still on its way
+// fails after the change. So the result that Run reports is always that of the run that was committed.
+func (t *transaction) changeToken(ctx context.Context) error {
+	if !t.claims() {
+		return nil
+	}
 	limited, cancel := detach(ctx)
 	defer cancel()
+	next := t.claim
+	next.Token = idemstore.NewToken()
+	t.renewAt = time.Now().Add(renewalInterval)
+	changed, err := t.store.putIf(limited, t.store.newItem(next, lease), isFree+" OR "+isPassing,
+		item{":holder": binary(t.claim.Token[:]), ":next": binary(next.Token[:])})
+	if !changed {
+		return t.store.wrapError("renewal before a rerun", cmp.Or(err, errNotHeld))
+	}
+	t.claim = next
+	return nil
+}
+
+var errNotHeld = errors.New("the claim is no longer held")
+
+// commit puts the claim last, so that the positions in DynamoDB's error are those of the work's writes.
+func (t *transaction) commit(ctx context.Context, result []byte, items []types.TransactWriteItem) error {
+	writes := len(items)
 	if t.claims() {
+		limited, cancel := detach(ctx)
+		defer cancel()
 		claim, err := t.store.newDoneItem(limited, t.claim, result, t.keep)
 		if err != nil {
 			return err
@@ -166,15 +231,24 @@ func (t *transaction) commit(ctx context.Context, result []byte, items []types.T
 	if len(items) == 0 {
 		return nil
 	}
-	for attempt := 1; ; attempt++ {
+	// The SDK repeats no canceled transaction, and under Lambda each failure uses up a delivery.
+	for began, conflicts := time.Now(), 0; ; {
+		limited, cancel := detach(ctx)
 		_, err := t.store.client.TransactWriteItems(limited, &dynamodb.TransactWriteItemsInput{TransactItems: items})
-		if err == nil {
+		cancel()
+		var pause time.Duration
+		var repeat bool
+		switch {
+		case err == nil:
 			t.held = false
 			return nil
+		case hasReason(err, len(items), "ThrottlingError", "ProvisionedThroughputExceeded"):
+			pause, repeat = minThrottlePause+rand.N(maxThrottlePause-minThrottlePause), !isWorksFault(err, writes)
+		case hasReason(err, len(items), "TransactionConflict"):
+			conflicts++
+			pause, repeat = racePause(conflicts), conflicts < commitAttempts
 		}
-		// The SDK doesn't retry a conflict, and under Lambda each failure uses up a delivery.
-		pause := rand.N(backoff.Exponential(attempt, 20*time.Millisecond, 300*time.Millisecond))
-		if !hasReason(err, len(items), "TransactionConflict") || attempt == commitAttempts || !backoff.Sleep(ctx, pause) {
+		if !repeat || time.Since(began)+pause > callTimeout || !t.pause(ctx, pause) {
 			return fmt.Errorf("dynamostore: commit: %w", err)
 		}
 	}
@@ -206,6 +280,11 @@ func (t *transaction) resolveFailure(ctx context.Context, cause error, writes in
 		return nil, idem.Transient(fmt.Errorf("%w: %w", idemstore.ErrUnknown, cause))
 	}
 	return nil, idem.Transient(cause)
+}
+
+// hasLostRace reports whether another transaction may have come between the work's reads and its writes.
+func hasLostRace(err error, writes int) bool {
+	return hasReason(err, writes, "ConditionalCheckFailed", "TransactionConflict")
 }
 
 // isWorksFault reports whether one of the work's own writes is invalid, or has failed its condition.

@@ -27,6 +27,9 @@ type Store struct {
 	client *dynamodb.Client
 	table  string
 	now    func() time.Time
+	reruns int
+
+	requestOptions []func(*dynamodb.Options) // only Check has any
 
 	warnedUnused atomic.Bool
 }
@@ -45,6 +48,15 @@ func WithClock(c idem.Clock) Option {
 	}
 }
 
+// WithReruns makes [Store.InTx] run the work again, up to n times, if a write fails its condition or
+// the commit keeps conflicting. Work that has lost a race then reads again, and doesn't fail. The
+// default is 0. Of n+1 runs that race for one item, all succeed.
+//
+// Read with ConsistentRead, since a stale read fails its condition again. What a run has passed to
+// [Write] is discarded with it, but its other effects happen again. A condition that can never hold
+// is an error after n+1 runs.
+func WithReruns(n int) Option { return func(s *Store) { s.reruns = n } }
+
 // New returns a store on the table with that name or ARN. It sends no request: see [Store.Check].
 func New(client *dynamodb.Client, table string, opts ...Option) *Store {
 	s := &Store{client: client, table: table, now: time.Now}
@@ -54,6 +66,13 @@ func New(client *dynamodb.Client, table string, opts ...Option) *Store {
 	return s
 }
 
+func (s *Store) validate() error {
+	if s.reruns < 0 {
+		return fmt.Errorf("%w: dynamostore.WithReruns(%d): the number must be at least 0", idem.ErrInvalidOption, s.reruns)
+	}
+	return nil
+}
+
 // Conditions. TTL deletes an item days late, so each of them checks the claim's end itself.
 const (
 	isFree    = "attribute_not_exists(id) OR ends <= :now"
@@ -61,6 +80,8 @@ const (
 	isRunning = isMine + " AND attribute_not_exists(done)"
 	// isRepeat finds the claim that this very request has written, before the SDK repeated it.
 	isRepeat = isRunning + " AND ends = :ends"
+	// isPassing finds a running claim before and after it has passed to the next token.
+	isPassing = "holder IN (:holder, :next) AND attribute_not_exists(done)"
 )
 
 // Claim writes c as running and reports whether it did.
@@ -126,14 +147,14 @@ func (s *Store) putIf(ctx context.Context, claim item, condition string, values 
 	values[":now"] = number(s.now().UnixMicro())
 	_, err := s.client.PutItem(ctx, &dynamodb.PutItemInput{
 		TableName: &s.table, Item: claim, ConditionExpression: &condition, ExpressionAttributeValues: values,
-	})
+	}, s.requestOptions...)
 	return held(err)
 }
 
 func (s *Store) deleteIf(ctx context.Context, id idemstore.ID, condition string, values item) (bool, error) {
 	_, err := s.client.DeleteItem(ctx, &dynamodb.DeleteItemInput{
 		TableName: &s.table, Key: item{idName: text(keyOf(id))}, ConditionExpression: &condition, ExpressionAttributeValues: values,
-	})
+	}, s.requestOptions...)
 	return held(err)
 }
 
@@ -147,7 +168,9 @@ func held(err error) (bool, error) {
 
 // get returns nil if there is no such item.
 func (s *Store) get(ctx context.Context, key string) (item, error) {
-	out, err := s.client.GetItem(ctx, &dynamodb.GetItemInput{TableName: &s.table, Key: item{idName: text(key)}, ConsistentRead: aws.Bool(true)})
+	out, err := s.client.GetItem(ctx, &dynamodb.GetItemInput{
+		TableName: &s.table, Key: item{idName: text(key)}, ConsistentRead: aws.Bool(true),
+	}, s.requestOptions...)
 	if err != nil {
 		return nil, err
 	}

@@ -42,6 +42,7 @@ type app struct {
 
 // TestOnMoto has the tests as subtests, since moto takes seconds to start.
 func TestOnMoto(t *testing.T) {
+	t.Parallel()
 	moto := mototest.Start(t)
 	for name, test := range map[string]func(*app, *testing.T){
 		"Store": func(a *app, t *testing.T) { idemtest.TestStore(t, func(*testing.T) idemstore.Store { return a.Store }) },
@@ -72,27 +73,33 @@ func TestOnMoto(t *testing.T) {
 }
 
 func newApp(t *testing.T, moto *mototest.Moto) *app {
-	a := &app{t: t, claims: testkit.Name(), ledger: testkit.Name()}
-	endpoint := moto.Endpoint(t, func(action, body string, send func() mototest.Response) mototest.Response {
-		a.requests.Add(action)
-		if action == "GetItem" && strings.Contains(body, a.claims) {
-			assert.Contains(t, body, `"ConsistentRead":true`)
-		}
-		if hook := a.hook.Load(); hook != nil {
-			return (*hook)(action, body, send)
-		}
-		return send()
+	a := &app{t: t}
+	a.connect(dynamodb.Options{
+		BaseEndpoint: aws.String(moto.Endpoint(t, a.respond)), Retryer: retry.AddWithMaxBackoffDelay(retry.NewStandard(), time.Millisecond),
 	})
-	a.client = dynamodb.New(dynamodb.Options{
-		Region: "eu-central-1", BaseEndpoint: &endpoint, Retryer: retry.AddWithMaxBackoffDelay(retry.NewStandard(), time.Millisecond),
-		Credentials: aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
-			return aws.Credentials{AccessKeyID: "made-up", SecretAccessKey: "made-up"}, nil
-		}),
+	return a
+}
+
+func (a *app) connect(options dynamodb.Options) {
+	options.Region = "eu-central-1"
+	options.Credentials = aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
+		return aws.Credentials{AccessKeyID: "made-up", SecretAccessKey: "made-up"}, nil
 	})
+	a.client, a.claims, a.ledger = dynamodb.New(options), testkit.Name(), testkit.Name()
 	a.create(a.claims, "id", "expiration")
 	a.create(a.ledger, "id", "")
 	a.Store = dynamostore.New(a.client, a.claims)
-	return a
+}
+
+func (a *app) respond(action, body string, send func() mototest.Response) mototest.Response {
+	a.requests.Add(action)
+	if action == "GetItem" {
+		assert.Contains(a.t, body, `"ConsistentRead":true`)
+	}
+	if hook := a.hook.Load(); hook != nil {
+		return (*hook)(action, body, send)
+	}
+	return send()
 }
 
 func (a *app) create(table, key, ttl string) string {
@@ -171,9 +178,21 @@ func (a *app) first(name string) {
 	require.Equal(a.t, before+1, a.payments())
 }
 
-func (a *app) testREADME(t *testing.T) {
+// openAccount makes the README's tables.
+func (a *app) openAccount(credits string) {
 	a.create("idem_claims", "id", "expiration")
-	a.create("payments", "id", "")
+	account := key("ada")
+	account["credits"] = &types.AttributeValueMemberN{Value: credits}
+	_, err := a.client.PutItem(a.t.Context(), &dynamodb.PutItemInput{TableName: aws.String(a.create("accounts", "id", "")), Item: account})
+	require.NoError(a.t, err)
+}
+
+func (a *app) credits() string {
+	return a.get("accounts", "ada")["credits"].(*types.AttributeValueMemberN).Value
+}
+
+func (a *app) testREADME(t *testing.T) {
+	a.openAccount("3")
 	handler, err := payments(t.Context(), a.client, func(*http.Request) string { return "ada" })
 	require.NoError(t, err)
 	for range 2 {
@@ -182,9 +201,7 @@ func (a *app) testREADME(t *testing.T) {
 		handler.ServeHTTP(w, r)
 		require.Equal(t, http.StatusCreated, w.Code, w.Body)
 	}
-	out, err := a.client.Scan(t.Context(), &dynamodb.ScanInput{TableName: aws.String("payments")})
-	require.NoError(t, err)
-	assert.Len(t, out.Items, 1)
+	assert.Equal(t, "2", a.credits())
 	assert.Len(t, slices.DeleteFunc(a.requests.Items(), func(action string) bool { return action != commit }), 1)
 }
 
@@ -213,17 +230,10 @@ func (a *app) testCheck(t *testing.T) {
 		a.refuse(action, mototest.Refusal("AccessDeniedException", ""))
 		assert.ErrorContains(t, a.Check(t.Context()), "the permission dynamodb:"+action+" is missing")
 	}
-	a.refuse("DescribeTimeToLive", mototest.Refusal("ThrottlingException", ""))
-	assert.NoError(t, a.Check(t.Context()))
 }
 
 func (a *app) testRefusedCommits(t *testing.T) {
-	canceled := func(write, claim string) mototest.Response {
-		return mototest.Refusal("TransactionCanceledException", `, "CancellationReasons": [{"Code": "`+write+`"}, {"Code": "`+claim+`"}]`)
-	}
 	for refusal, transient := range map[mototest.Response]bool{
-		canceled("TransactionConflict", "None"): true, canceled("ThrottlingError", "None"): true,
-		canceled("None", "ConditionalCheckFailed"): true, canceled("ValidationError", "None"): false,
 		mototest.Refusal("ProvisionedThroughputExceededException", ""): true, mototest.Refusal("AccessDeniedException", ""): true,
 		mototest.Refusal("ValidationException", ""): false,
 	} {
@@ -247,7 +257,6 @@ func (a *app) testRefusedCommits(t *testing.T) {
 	})
 	require.ErrorContains(t, err, "missing required field")
 	assert.False(t, idem.IsTransient(err))
-	a.on(commit, 3, func(func() mototest.Response) mototest.Response { return canceled("TransactionConflict", "None") })
 	a.first("k")
 
 	a.refuse("PutItem", mototest.Refusal("TransactionConflictException", ""))

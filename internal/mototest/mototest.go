@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -28,6 +29,11 @@ type Response struct {
 // Refusal returns an error of DynamoDB. more are further members of its JSON, each with a comma before it.
 func Refusal(code, more string) Response {
 	return Response{http.StatusBadRequest, fmt.Sprintf(`{"__type": "com.amazonaws.dynamodb.v20120810#%s", "Message": "injected"%s}`, code, more)}
+}
+
+// Canceled returns the error of a canceled transaction, with a code such as "None" for each of its items.
+func Canceled(codes ...string) Response {
+	return Refusal("TransactionCanceledException", `, "CancellationReasons": [{"Code": "`+strings.Join(codes, `"}, {"Code": "`)+`"}]`)
 }
 
 // Hook responds to a request, such as PutItem. It may pass it on to moto with send.
@@ -61,17 +67,7 @@ func Start(t testing.TB) *Moto {
 // Endpoint returns a URL for a client. hook may be nil.
 func (m *Moto) Endpoint(t testing.TB, hook Hook) string {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, err := io.ReadAll(r.Body)
-		if err != nil {
-			panic(http.ErrAbortHandler)
-		}
-		send := func() Response { return m.send(r, body) }
-		var response Response
-		if _, action, _ := strings.Cut(r.Header.Get("X-Amz-Target"), "."); hook != nil {
-			response = hook(action, string(body), send)
-		} else {
-			response = send()
-		}
+		response := m.respond(r, hook)
 		if response.Status == 0 {
 			panic(http.ErrAbortHandler)
 		}
@@ -82,13 +78,42 @@ func (m *Moto) Endpoint(t testing.TB, hook Hook) string {
 	return server.URL
 }
 
+// Client is an HTTP client for the SDK that sends each request to its Hook, whatever the URL. Unlike
+// an Endpoint, it works in simulated time, which stands still while moto works.
+type Client struct {
+	Moto *Moto
+	Hook Hook
+}
+
+// Do responds to a request.
+func (c Client) Do(r *http.Request) (*http.Response, error) {
+	response := c.Moto.respond(r, c.Hook)
+	if response.Status == 0 {
+		return nil, errors.New("connection reset")
+	}
+	return &http.Response{StatusCode: response.Status, Header: http.Header{}, Body: io.NopCloser(strings.NewReader(response.Body))}, nil
+}
+
+func (m *Moto) respond(r *http.Request, hook Hook) Response {
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		return Response{}
+	}
+	send := func() Response { return m.send(r, body) }
+	if hook == nil {
+		return send()
+	}
+	_, action, _ := strings.Cut(r.Header.Get("X-Amz-Target"), ".")
+	return hook(action, string(body), send)
+}
+
 // send outlasts the client, as a request that has reached DynamoDB does.
 func (m *Moto) send(r *http.Request, body []byte) Response {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	out, _ := http.NewRequestWithContext(context.Background(), http.MethodPost, "http://"+m.addr, bytes.NewReader(body))
 	out.Header = r.Header
-	response, err := http.DefaultTransport.RoundTrip(out)
+	response, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(out) // an idle connection would stop simulated time
 	if err != nil {
 		return Response{}
 	}
