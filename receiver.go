@@ -28,7 +28,8 @@ type Receiver[D Delivery] struct {
 	// Guard decides whether a message has to run. If it is nil, every delivery runs.
 	//
 	// A duplicate is skipped however long it waits in the Receiver, even beyond the guard's window.
-	// That needs one of idem's guards, without a wrapper.
+	// That needs one of idem's guards, without a wrapper, and an original that this process has handled.
+	// If another replica has handled it, the duplicate is skipped only within the shared guard's window.
 	Guard IdempotencyGuard
 
 	// Handle handles a message. After an error, or a panic, it is called again; see

@@ -19,7 +19,6 @@ import (
 	"github.com/idem-go/idem/internal/inboxrun"
 	"github.com/idem-go/idem/internal/logging"
 	"github.com/idem-go/idem/internal/overtime"
-	"github.com/idem-go/idem/internal/semaphore"
 )
 
 // BatchOptions bound the calls of a [Batch].
@@ -27,7 +26,7 @@ type BatchOptions struct {
 	// Size is the most messages in one call. 0 is 100.
 	Size int
 
-	// Concurrency is the most batches at once. As many retries may run alone beside them. 0 is 4.
+	// Concurrency is the most batches at once. As many calls with retries may run beside them. 0 is 4.
 	Concurrency int
 }
 
@@ -37,10 +36,6 @@ const (
 	batchLinger             = 50 * time.Millisecond
 	firstBatchPause         = 5 * time.Millisecond
 	maxBatchPause           = time.Second
-
-	// probeInterval finds a message whose own dependency stays down, and which fails each batch that it
-	// joins. It is high, since after an outage those calls could use up a quota, and cause the next.
-	probeInterval = 10
 )
 
 // BatchErrors is an error with which the handler of a [Batch] gives each message a result of its
@@ -91,27 +86,29 @@ func (e BatchErrors) Unwrap() []error {
 // that fails must be safe to repeat. A message uses an attempt only if it fails alone, or by
 // [BatchErrors].
 //
-// After a Transient error a message joins another batch, though every tenth time it runs alone. After
-// any other failure, or a timeout, its retries run alone.
+// Retries never share a call with new messages. After a Transient error they have batches of their
+// own, which shrink by half when one fails, and grow again when one succeeds. After any other failure,
+// or a timeout, a message's retries run alone.
 //
 // The context of a call has the values of its first message's, and ends when that of any of its
 // messages does. The failures of such a call use no attempt, unless it had just one message. Each call
-// has the whole [Receiver.Timeout]. A message that has waited that long for one is retried later.
+// has the whole [Receiver.Timeout]: the time that its messages have waited is added to their deadline,
+// also to one that a wrapper of Handle has set. A message that has waited that long for one is retried later.
 //
 // Invalid arguments make each run return a Transient error that wraps [ErrInvalidOption].
 func Batch[D Delivery](handle func(context.Context, []D) error, opts BatchOptions) func(context.Context, D) error {
 	if err := opts.validate(handle != nil); err != nil {
 		return func(context.Context, D) error { return Transient(err) } // which makes no dead letters
 	}
-	concurrency := cmp.Or(opts.Concurrency, defaultBatchConcurrency)
 	b := &batcher[D]{
-		calls:   batchCalls[D]{handle: handle},
-		limits:  batch.Limits{Size: cmp.Or(opts.Size, defaultBatchSize), InFlight: concurrency, Linger: batchLinger},
-		retries: make(semaphore.Semaphore, concurrency),
+		calls: batchCalls[D]{handle: handle},
+		limits: batch.Limits{
+			Size: cmp.Or(opts.Size, defaultBatchSize), InFlight: cmp.Or(opts.Concurrency, defaultBatchConcurrency), Linger: batchLinger,
+		},
 	}
-	b.queue = batch.NewQueue(b.limits, func(members []*member[D]) {
-		b.queue.Pause(b.batchOutage.pause(b.calls.run(members)))
-	})
+	b.retrySize.Store(int64(b.limits.Size))
+	b.fresh.queue = batch.NewQueue(b.limits, func(members []*member[D]) { b.run(&b.fresh, members) })
+	b.retries.queue = batch.NewRetryQueue(b.limits, func() int { return int(b.retrySize.Load()) }, (*member[D]).runsAlone, b.runRetries)
 	return b.receive
 }
 
@@ -134,28 +131,46 @@ var errNoCall = Transient(errors.New("idem: the message has waited too long for 
 type batcher[D Delivery] struct {
 	calls          batchCalls[D]
 	limits         batch.Limits
-	queue          *batch.Queue[*member[D]]
-	retries        semaphore.Semaphore
+	fresh, retries lane[D]
+	retrySize      atomic.Int64 // the most messages in the next batch of retries
 	workersChecked atomic.Bool
-
-	batchOutage, retryOutage outage
 }
 
-// outage counts the calls that have failed with a Transient error since a message last succeeded.
-type outage struct{ calls atomic.Int64 }
+// lane has Concurrency calls of its own. So messages whose dependency is down, however many pile up,
+// neither fail the batches of new messages nor make them wait.
+type lane[D Delivery] struct {
+	queue    *batch.Queue[*member[D]]
+	failures atomic.Int64 // batches that have failed with a Transient error since a message of either lane succeeded
+}
 
-// pause returns how long to wait before the next call. In an outage calls fail quickly, and would
-// follow each other too fast for batches to fill.
-func (o *outage) pause(results []error) time.Duration {
-	switch {
+// run calls the handler, and reports whether a message has succeeded, or else one has met an outage.
+// In an outage calls fail quickly, and without a pause they would follow each other too fast to fill.
+func (b *batcher[D]) run(l *lane[D], members []*member[D]) (succeeded, down bool) {
+	switch results := b.calls.run(members); {
 	case slices.ContainsFunc(results, isSuccess):
-		o.calls.Store(0)
+		b.fresh.failures.Store(0)
+		b.retries.failures.Store(0)
+		return true, false
 	case slices.ContainsFunc(results, IsTransient):
-		if n := o.calls.Add(1); n > 1 {
-			return backoff.Exponential(int(n), firstBatchPause, maxBatchPause)
+		if n := l.failures.Add(1); n > 1 {
+			l.queue.Pause(backoff.Exponential(int(n), firstBatchPause, maxBatchPause))
 		}
+		return false, true
 	}
-	return 0
+	return false, false
+}
+
+// runRetries adapts the size of their batches. Among messages that are down, each retry soon runs alone,
+// so that a healthy one gets through. After an outage the batches are full again within a few calls.
+func (b *batcher[D]) runRetries(members []*member[D]) {
+	n, wasAlone := int64(len(members)), members[0].runsAlone()
+	switch succeeded, down := b.run(&b.retries, members); {
+	case wasAlone:
+	case succeeded:
+		b.retrySize.Store(min(max(b.retrySize.Load(), 2*n), int64(b.limits.Size)))
+	case down:
+		b.retrySize.Store(max(1, n/2))
+	}
 }
 
 // isSuccess is false for a duplicate, which says nothing about the handler's dependencies.
@@ -169,15 +184,11 @@ func (b *batcher[D]) receive(ctx context.Context, d D) error {
 	b.checkWorkers(ctx)
 	m := &member[D]{ctx: ctx, d: d, arrived: time.Now(), result: make(chan error, 1)}
 	m.batching, _ = ctx.Value(retryKey{}).(batching)
-	switch {
-	case m.batching.alone && !b.retries.Acquire(ctx):
-		return errNoCall
-	case m.batching.alone, m.batching.transients >= probeInterval && b.retries.TryAcquire():
-		m.batching.transients = 0
-		time.AfterFunc(b.retryOutage.pause(b.calls.run([]*member[D]{m})), b.retries.Release)
-		return <-m.result
+	queue := b.fresh.queue
+	if m.batching != asNew {
+		queue = b.retries.queue
 	}
-	withdraw := b.queue.Add(m)
+	withdraw := queue.Add(m)
 	select {
 	case err := <-m.result:
 		return err
@@ -212,10 +223,13 @@ type consumeSettings struct {
 
 // batching says how the retry of a message is to run. The Receiver keeps it from one run to the next.
 // A run that has only waited changes nothing.
-type batching struct {
-	alone      bool // so that a message that hangs doesn't fail one batch after another
-	transients int  // calls that have failed with a Transient error since it last ran alone
-}
+type batching uint8
+
+const (
+	asNew batching = iota
+	withRetries
+	alone // so that a message that hangs doesn't fail one batch after another
+)
 
 // batchingOf returns what a Batch has planned with a Transient result, or nil. After other failures
 // the retry runs alone.
@@ -244,6 +258,8 @@ type member[D Delivery] struct {
 	called   bool
 	result   chan error // gets one value
 }
+
+func (m *member[D]) runsAlone() bool { return m.batching == alone }
 
 func (m *member[D]) finish(err error) {
 	if m.called && IsTransient(err) {
@@ -281,10 +297,13 @@ func (c *batchCalls[D]) run(members []*member[D]) []error {
 	}
 	ended, err := c.call(members)
 	results, split := resultsOf(err, len(members), ended)
-	alone := split || errors.Is(ended, context.DeadlineExceeded) || errors.Is(cmp.Or(results...), batch.ErrWrongLength)
+	next := withRetries
+	if split || errors.Is(ended, context.DeadlineExceeded) || errors.Is(cmp.Or(results...), batch.ErrWrongLength) {
+		next = alone
+	}
 	var again []*member[D]
 	for i, m := range members {
-		m.called, m.batching = true, batching{alone: alone, transients: m.batching.transients + 1}
+		m.called, m.batching = true, next
 		switch {
 		case split && m.d.Settled() != Unsettled:
 			m.result <- err
@@ -458,7 +477,8 @@ type firstValues struct {
 
 func (v *firstValues) Value(key any) any {
 	value := v.Context.Value(key)
-	if _, internal := value.(context.Context); value != nil && !internal && reflect.ValueOf(key).Comparable() {
+	_, internal := value.(context.Context)
+	if internal = internal || key == (overtime.LimitKey{}); value != nil && !internal && reflect.ValueOf(key).Comparable() {
 		v.keys.LoadOrStore(key, nil)
 	}
 	return value

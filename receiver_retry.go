@@ -49,7 +49,7 @@ func (f *failureRecord) add(r *run, counts bool) {
 	if r.batching != nil {
 		f.batching = *r.batching
 	} else if !r.transient {
-		f.batching.alone = true
+		f.batching = alone
 	}
 	if f.first.IsZero() {
 		f.first = f.last

@@ -66,7 +66,7 @@ type quarantine[D idem.Delivery] struct {
 	handle          func(context.Context, D) error
 	options         quarantineOptions
 	marks           markStore
-	nextRuns        history.History[idem.Identity, time.Time] // of the suspects that have failed alone
+	nextRuns        history.History[idem.Identity, booking] // of the suspects that have failed alone
 	missingIDLogged atomic.Bool
 	suspectLog      backoff.Throttle
 }
@@ -83,9 +83,10 @@ func (m *candidate[D]) isSuspect() bool { return len(m.leftovers) > 0 }
 
 func (q *quarantine[D]) receive(ctx context.Context, d D) error {
 	m := &candidate[D]{delivery: d, arrived: time.Now(), id: q.markedID(ctx, d)}
-	if due, found := q.nextRuns.Load(m.id); found && time.Now().Before(due) && !q.options.lock.takeSpareTurn() {
-		// It takes no worker meanwhile.
-		return idem.Transient(fmt.Errorf("idemstore: the message is a suspect of Quarantine, and runs alone again in %v", time.Until(due).Round(time.Second)))
+	if next, found := q.nextRuns.Load(m.id); found {
+		if wait := q.options.lock.timeUntil(next); wait > 0 { // it takes no worker meanwhile
+			return idem.Transient(fmt.Errorf("idemstore: the message is a suspect of Quarantine, and runs alone again in %v", wait.Round(time.Second)))
+		}
 	}
 	if marked, err := q.runUnlessMarked(ctx, m); !marked {
 		return err

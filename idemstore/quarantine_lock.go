@@ -11,13 +11,13 @@ import (
 // see [WithQuarantineLock]. Messages get their turns in the order of their arrival, so that neither
 // suspects nor the others starve. The zero value is ready to use.
 type QuarantineLock struct {
-	mu        sync.Mutex // protects what follows, and the states of the turns
-	holders   int
-	exclusive bool // the one holder is a suspect
-	waiting   []*lockTurn
-	freed     time.Time // when a suspect last gave the lock up
-	booked    time.Time // the expected end of the last run that bookNext has granted
-	spareTurn bool      // one suspect may run before its booked turn
+	mu         sync.Mutex // protects what follows, and the states of the turns
+	holders    int
+	exclusive  bool // the one holder is a suspect
+	waiting    []*lockTurn
+	freed      time.Time // when a suspect last gave the lock up
+	booked     time.Time // the expected end of the last run that bookNext has granted
+	recoveries int       // how often a suspect has finished after a failure
 }
 
 // lockTurn is one request for a QuarantineLock.
@@ -64,32 +64,41 @@ func (t *lockTurn) release() {
 // pausePerRun leaves suspects that keep failing a fifth of the time.
 const pausePerRun = 4
 
-// bookNext returns when the suspect of this turn may ask for its next one. Before each such turn,
+// booking is when a suspect that has failed may ask for its next turn.
+type booking struct {
+	due        time.Time
+	recoveries int // of the lock when it was made
+}
+
+// bookNext books the next turn for the suspect of this one. Before each such turn,
 // other messages have the lock for pausePerRun times as long as this one has taken.
-func (t *lockTurn) bookNext() time.Time {
+func (t *lockTurn) bookNext() booking {
 	l, now := t.lock, time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	took := cmp.Or(t.ended, now).Sub(t.began)
 	due := now.Add(max(0, l.booked.Sub(now)) + pausePerRun*took)
 	l.booked = due.Add(took)
-	return due
+	return booking{due, l.recoveries}
 }
 
 // noteRecovery is called when a suspect has finished after a failure. The fault may be over for the
-// others too, whose turns can be hours away. So one of them may run early, and after its success the next.
+// others too, whose turns can be hours away, so all bookings are void.
 func (l *QuarantineLock) noteRecovery() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.booked, l.spareTurn = time.Time{}, true
+	l.booked = time.Time{}
+	l.recoveries++
 }
 
-// takeSpareTurn reports whether a suspect may run before its booked turn.
-func (l *QuarantineLock) takeSpareTurn() (taken bool) {
+// timeUntil returns how long the suspect with this booking still has to wait.
+func (l *QuarantineLock) timeUntil(b booking) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	taken, l.spareTurn = l.spareTurn, false
-	return taken
+	if b.recoveries != l.recoveries {
+		return 0
+	}
+	return time.Until(b.due)
 }
 
 func (l *QuarantineLock) grantLocked() {

@@ -48,6 +48,7 @@ type Limits struct {
 type Batcher[In, Out any] struct {
 	limits Limits
 	send   SendFunc[In, Out]
+	size   func(queue []*call[In, Out]) int // of the next request if it is full; called under mu
 
 	mu          sync.Mutex
 	queue       []*call[In, Out]
@@ -78,7 +79,7 @@ type request struct {
 func New[In, Out any](limits Limits, send SendFunc[In, Out]) *Batcher[In, Out] {
 	limits.Size = max(1, limits.Size)
 	limits.InFlight = max(1, limits.InFlight)
-	return &Batcher[In, Out]{limits: limits, send: send}
+	return &Batcher[In, Out]{limits: limits, send: send, size: func([]*call[In, Out]) int { return limits.Size }}
 }
 
 // Do sends item and returns its result. It returns as soon as ctx ends; a request that has the
@@ -140,7 +141,7 @@ func (b *Batcher[In, Out]) dispatchLocked() {
 		b.dispatchAfterLocked(time.Until(b.pausedUntil))
 		return
 	}
-	if b.inFlight > 0 && len(b.queue) < b.limits.Size {
+	if b.inFlight > 0 && len(b.queue) < b.size(b.queue) {
 		if wait := b.limits.Linger - time.Since(b.queue[0].queuedAt); wait > 0 {
 			b.dispatchAfterLocked(wait)
 			return
@@ -197,10 +198,10 @@ func (b *Batcher[In, Out]) collect() (context.Context, []*call[In, Out]) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.collecting = false
-	n := min(len(b.queue), b.limits.Size)
-	if n == 0 {
+	if len(b.queue) == 0 {
 		return nil, nil
 	}
+	n := min(len(b.queue), b.size(b.queue))
 	calls := slices.Clone(b.queue[:n])
 	b.queue = slices.Delete(b.queue, 0, n)
 	ctx, cancel := requestContext(calls)

@@ -30,3 +30,19 @@ func (q *Queue[T]) Pause(d time.Duration) {
 		q.batcher.pausedUntil = time.Now().Add(d)
 	}
 }
+
+// NewRetryQueue is NewQueue for items of which some have to be passed alone. limit returns the most
+// items in the next batch. It and isAlone are called under a lock.
+func NewRetryQueue[T any](limits Limits, limit func() int, isAlone func(T) bool, run func([]T)) *Queue[T] {
+	q := NewQueue(limits, run)
+	q.batcher.size = func(queue []*call[T, struct{}]) int {
+		size := limit()
+		for i, c := range queue[:min(size, len(queue))] {
+			if isAlone(c.item) {
+				return max(1, i)
+			}
+		}
+		return size
+	}
+	return q
+}

@@ -188,21 +188,21 @@ func TestAPanicOfABatchIsLoggedWithItsStack(t *testing.T) {
 	})
 }
 
-func TestAfterATransientErrorMessagesRejoinBatchesAndRunAloneEachTenthTime(t *testing.T) {
+func TestBatchesOfRetriesShrinkAmongMessagesThatAreDownAndGrowAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newBatchScene(5, BatchOptions{Size: 4}, func(_ context.Context, ids []string) error {
-			if ids[0] == "0" {
-				time.Sleep(time.Minute) // while it runs, a batch waits until it is full
+		down := true
+		s := newBatchScene(17, BatchOptions{Size: 16, Concurrency: 1}, func(_ context.Context, ids []string) error {
+			if ids[0] == "0" || !down {
+				return nil
 			}
-			if len(ids) > 1 {
-				return Transient(errBroken)
-			}
-			return nil
+			down = len(ids) > 1
+			return Transient(errBroken)
 		})
-		s.Backoff = func(int) time.Duration { return time.Second } // so that all come back together
-		s.consume(t.Context(), t, 5)
-		require.Equal(t, slices.Concat([]int{1}, slices.Repeat([]int{4}, 10), []int{1, 1, 1, 1}), s.sizes())
-		require.Len(t, s.settledAs(Ack), 5)
+		s.Backoff = func(int) time.Duration { return time.Nanosecond } // so that all are back for the next call
+		s.consume(t.Context(), t, 17)
+		require.Equal(t, []int{1, 16}, s.sizes()[:2])
+		require.Equal(t, []int{1, 1, 2, 4, 8, 1}, s.sizes()[len(s.sizes())-6:], s.sizes())
+		require.Len(t, s.settledAs(Ack), 17)
 	})
 }
 
@@ -405,6 +405,20 @@ func TestABatchWarnsOfATenantInItsContext(t *testing.T) {
 			require.Equal(t, warnings, strings.Count(s.log.String(), "tenantKey"))
 		})
 	}
+}
+
+func TestABatchBehindTwoCallsOfConsumeWarnsOfNoTenant(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newBatchScene(8, BatchOptions{Size: 8, Concurrency: 1}, succeed)
+		s.Timeout = time.Minute
+		other := newBatchScene(8, BatchOptions{}, nil)
+		other.Handle, other.Timeout, other.Logger = s.Handle, s.Timeout, s.Logger
+		var consumers sync.WaitGroup
+		consumers.Go(func() { other.consume(t.Context(), t, 8) })
+		s.consume(t.Context(), t, 8)
+		consumers.Wait()
+		require.NotContains(t, s.log.String(), "level=WARN")
+	})
 }
 
 func TestABatchEndsWithAnyMemberAndKeepsAllUntilItReturns(t *testing.T) {

@@ -35,6 +35,7 @@ const (
 // Recovery.
 const (
 	speedReturns   promise = "after a fault, throughput comes back"
+	healthyGoOn    promise = "messages that keep failing hold up the others only briefly"
 	loadBounded    promise = "a fault multiplies calls by a small factor at most"
 	slowIsHarmless promise = "slowness and waiting reject no good message, and repeat none"
 )

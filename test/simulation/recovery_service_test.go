@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strconv"
@@ -23,6 +24,10 @@ type service struct {
 	db       *idemtest.DB
 	troubled bool
 
+	waits      []time.Duration // of the healthy orders that were fed during the trouble, until they were done
+	unfinished map[*order]bool // those that are not done yet
+	suspects   int             // good ones that are not done yet
+
 	queue     []*order // of the first replica
 	customers int
 	mirrored  chan *order // to the second replica; may be nil
@@ -35,7 +40,10 @@ type service struct {
 // order is a good message.
 type order struct {
 	id, customer string
+	fedAt        moment
 	suspect      bool
+	down         bool // its own dependency is down during the trouble
+	hangs        bool // for good
 	mirror       bool // the second replica has yet to get it
 	doneAt       moment
 	doneBy       string // empty until then
@@ -63,7 +71,7 @@ func (p *parcel) Reject(ctx context.Context, cause error) error {
 }
 
 func startService(w *world, l load) *service {
-	s := &service{actor: actor{world: w, name: "the service"}, load: l, dice: w.diceFor("calls"), store: idemstore.NewMemory(), db: idemtest.NewDB()}
+	s := &service{actor: actor{world: w, name: "the service"}, load: l, dice: w.diceFor("calls"), store: idemstore.NewMemory(), db: idemtest.NewDB(), unfinished: make(map[*order]bool)}
 	var ctx context.Context
 	ctx, s.cancel = context.WithCancel(context.Background())
 	if l.Guard.shared() {
@@ -134,7 +142,11 @@ func (s *service) next(ctx context.Context) (*parcel, error) {
 		s.customers++
 		customer := strconv.Itoa(s.customers)
 		paid := &order{id: "paid" + customer, customer: customer, mirror: s.customers%3 == 0}
-		if s.queue = append(s.queue, paid, &order{id: "shipped" + customer, customer: customer}); s.Duplicates {
+		shipped := &order{id: "shipped" + customer, customer: customer}
+		if s.has(someDown) {
+			s.noteFed(paid, shipped)
+		}
+		if s.queue = append(s.queue, paid, shipped); s.Duplicates {
 			s.queue = append(s.queue, paid)
 		}
 	}
@@ -143,17 +155,50 @@ func (s *service) next(ctx context.Context) (*parcel, error) {
 	return s.newParcel(o, "A"), nil
 }
 
+// noteFed takes a share of the orders down. A later order of the same group then has to wait too.
+func (s *service) noteFed(orders ...*order) {
+	waits := false
+	for _, o := range orders {
+		o.fedAt, o.down = time.Duration(s.customers-1)*s.Interval, s.dice.percent(s.Failing)
+		if waits = o.down || waits && s.Grouped; !waits {
+			s.unfinished[o] = true
+		}
+	}
+}
+
+// healthyWait returns a percentile of the waits of healthy orders, those that still wait included.
+func (s *service) healthyWait(percent int) time.Duration {
+	waits := slices.Clone(s.waits)
+	for o := range s.unfinished {
+		waits = append(waits, s.now()-o.fedAt)
+	}
+	if len(waits) == 0 {
+		return 0
+	}
+	slices.Sort(waits)
+	return waits[(len(waits)-1)*percent/100]
+}
+
 func (s *service) beginTrouble() {
 	s.note("FAULT: %s", s.Trouble)
-	if s.troubled = true; s.Trouble != slowSuspects {
-		return
+	s.troubled = true
+	if s.Trouble == suspectsOutage {
+		s.feedSuspect(&order{id: "hanging suspect", hangs: true})
 	}
-	for i := range s.Failing { // each has the mark of a process that died a minute ago
-		o := &order{id: "suspect" + strconv.Itoa(i), suspect: true}
-		mark := idemstore.Claim{ID: idemstore.NewID("quarantine", guardName, o.id, queueName, "0"), Token: idemstore.NewToken()}
-		_, _ = s.store.Claim(context.Background(), mark, 24*time.Hour-time.Minute)
-		s.queue = append(s.queue, o)
+	if s.Trouble == slowSuspects || s.Trouble == suspectsOutage {
+		for s.suspects < s.Failing {
+			s.suspects++
+			s.feedSuspect(&order{id: "suspect" + strconv.Itoa(s.suspects)})
+		}
 	}
+}
+
+// feedSuspect gives the order the mark of a process that died a minute ago.
+func (s *service) feedSuspect(o *order) {
+	o.suspect = true
+	mark := idemstore.Claim{ID: idemstore.NewID("quarantine", guardName, o.id, queueName, "0"), Token: idemstore.NewToken()}
+	_, _ = s.store.Claim(context.Background(), mark, 24*time.Hour-time.Minute)
+	s.queue = append(s.queue, o)
 }
 
 func (s *service) has(t trouble) bool { return s.troubled && s.Trouble == t }
@@ -186,12 +231,16 @@ func (s *service) callAPI(ctx context.Context, batch []*parcel) error {
 			s.mirrored <- o
 		}
 	}
+	hangs := func(p *parcel) bool {
+		return p.Msg().hangs || p.Msg().suspect && (s.has(slowSuspects) || s.has(suspectsOutage))
+	}
+	isDown := func(p *parcel) bool { return p.Msg().down && s.troubled }
 	switch {
-	case s.has(slowSuspects) && slices.ContainsFunc(batch, func(p *parcel) bool { return p.Msg().suspect }):
+	case slices.ContainsFunc(batch, hangs):
 		return idem.Transient(s.sleep(ctx, never))
-	case s.has(refusals) && s.dice.percent(s.Failing), !s.takeQuota():
+	case slices.ContainsFunc(batch, isDown), s.has(refusals) && s.dice.percent(s.Failing), !s.takeQuota():
 		s.note("a call of %d is refused", len(batch))
-		_ = s.sleep(ctx, s.CallTime/20)
+		_ = s.sleep(ctx, cmp.Or(s.RefusalTime, s.CallTime/20))
 		return idem.Transient(errHandler)
 	case s.has(slowCalls):
 		return s.sleep(ctx, s.slowTime())
@@ -216,6 +265,13 @@ func (p *parcel) finish() {
 	switch {
 	case o.doneBy == "":
 		s.done++
+		if o.suspect {
+			s.suspects--
+		}
+		if s.unfinished[o] {
+			delete(s.unfinished, o)
+			s.waits = append(s.waits, s.now()-o.fedAt)
+		}
 	case !s.Inbox && p.arrived >= o.doneAt+s.Window/2:
 	case !s.Inbox && p.replica != o.doneBy && s.reached(o.doneAt+s.Window):
 	default:

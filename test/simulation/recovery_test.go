@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"cmp"
+	"slices"
 	"testing"
 	"time"
 
@@ -27,14 +28,15 @@ type load struct {
 	Grouped     bool          // by customer
 	Redelivered bool          // each message says so, as on Kafka
 
-	CallTime  time.Duration // of the API that the handler calls
-	Quota     bool          // healthy calls of all workers or batches use four fifths of it
-	Pool      int           // connections to the store, for each replica
-	StoreTime time.Duration
+	CallTime    time.Duration // of the API that the handler calls
+	RefusalTime time.Duration // 0 is a twentieth of CallTime
+	Quota       bool          // healthy calls of all workers or batches use four fifths of it
+	Pool        int           // connections to the store, for each replica
+	StoreTime   time.Duration
 
 	Trouble      trouble
 	Lasts, Slow  time.Duration // Slow is the most that a slow call takes
-	Failing      int           // in percent of the calls, or the number of suspects
+	Failing      int           // in percent of the calls or messages, or the number of suspects
 	RecoveryTime time.Duration // 0 is twice the longest backoff
 }
 
@@ -46,6 +48,8 @@ const (
 	slowStore       trouble = "the store is slow"
 	slowCompletions trouble = "completions are slow"
 	slowSuspects    trouble = "suspects wait for a dead endpoint"
+	someDown        trouble = "the dependency of some messages is down"
+	suspectsOutage  trouble = "suspects wait for a dead endpoint, and one of them goes on hanging"
 )
 
 // drawLoad scales the manual's service down to a few hundred messages, at up to half of its capacity.
@@ -67,12 +71,12 @@ func drawLoad(d dice) load {
 		l.Interval = 8 * l.CallTime / time.Duration(l.Workers)
 	}
 
-	troubles := []trouble{refusals, refusals, slowCalls}
+	troubles := []trouble{refusals, refusals, slowCalls, someDown}
 	if l.Guard.shared() {
 		troubles = append(troubles, slowStore, slowCompletions)
 	}
 	if l.Quarantine {
-		troubles = append(troubles, slowStore, slowSuspects)
+		troubles = append(troubles, slowStore, slowSuspects, suspectsOutage)
 	}
 	switch l.Trouble = oneOf(d, troubles...); l.Trouble {
 	case refusals:
@@ -84,6 +88,10 @@ func drawLoad(d dice) load {
 		l.Slow, l.Pool = l.Lease/5, 2*l.Workers
 	case slowSuspects:
 		l.Failing = 1 + d.IntN(3)
+	case someDown: // for long enough that they pile up
+		l.Failing, l.Lasts = oneOf(d, 2, 5), d.span(time.Minute, 3*time.Minute)
+	case suspectsOutage:
+		l.Failing, l.Lasts = 10+d.IntN(10), d.span(time.Minute, 2*time.Minute)
 	}
 	return l
 }
@@ -93,8 +101,14 @@ func playRecovery(w *world) {
 	const factor = 6
 	l := drawLoad(w.diceFor("load"))
 	r := l.play(w)
+	// Healthy messages of a failed batch need a call each, for which a quota that batches nearly use up has no room.
+	lacksCalls := l.Quota && l.Batch.Size > 0
 	switch fed := 2 / l.Interval.Seconds(); {
-	case r.after.done < 0.8*fed:
+	case r.median > 3*l.CallTime && !lacksCalls:
+		w.fail(healthyGoOn, "while some messages are down, half of the others wait for over %v", r.median)
+	case r.suspects > suspectsBound(l.Timeout, l.LongestBackoff)+time.Duration(l.Failing)*4*l.CallTime:
+		w.fail(healthyGoOn, "the last good suspect is done %v after the outage", r.suspects)
+	case r.after.done < 0.8*fed && l.Trouble != suspectsOutage: // the hanging suspect goes on taking its share
 		w.fail(speedReturns, "%.1f messages a second are fed, and %.1f done", fed, r.after.done)
 	case r.overall.calls > factor*max(r.before.calls, fed/float64(max(1, l.Batch.Size))),
 		r.overall.storeCalls > factor*max(r.before.storeCalls, fed):
@@ -102,11 +116,23 @@ func playRecovery(w *world) {
 	}
 }
 
+// suspectsBound is how long good suspects may wait after an outage. Two booked turns may pass first: one
+// from the outage, and the hanging suspect's. Then each comes back after a backoff, and may meet that
+// suspect and back off again.
+func suspectsBound(timeout, backoff time.Duration) time.Duration {
+	return 2*5*timeout + 3*backoff + 2*timeout
+}
+
 // tally counts messages that are done, and calls. It also holds such counts for each second.
 type tally struct{ done, calls, storeCalls float64 }
 
 // rates are from before the trouble, its second half, after the recovery, and all the time since its start.
-type rates struct{ before, during, after, overall tally }
+type rates struct {
+	before, during, after, overall tally
+
+	median, worst time.Duration // healthy messages' wait while some are down; worst is the 99th percentile
+	suspects      time.Duration // from the end of the trouble until the last good suspect is done
+}
 
 func (l load) play(w *world) (r rates) {
 	const warmUp, sample = 3 * time.Second, 15 * time.Second
@@ -125,8 +151,12 @@ func (l load) play(w *world) (r rates) {
 	s.beginTrouble()
 	w.pause(l.Lasts / 2)
 	r.during = measure(l.Lasts / 2)
+	r.median, r.worst = s.healthyWait(50), s.healthyWait(99)
 	s.troubled = false
 	w.note("the trouble is over")
+	for ; l.Trouble == suspectsOutage && s.suspects > 0 && r.suspects < time.Hour; r.suspects += time.Second {
+		w.pause(time.Second)
+	}
 	w.pause(cmp.Or(l.RecoveryTime, 2*cmp.Or(l.LongestBackoff, 30*time.Second)))
 	r.after = measure(sample)
 	r.overall = s.tally.since(from, w.now()-start)
@@ -158,17 +188,19 @@ func (l load) run(t *testing.T) (r rates) {
 }
 
 func TestBatchesComeBackAfterAnOutageOfAnAPIWithAQuota(t *testing.T) {
-	l := manual(refusals, 2*time.Second)
-	l.Quota, l.Failing, l.RecoveryTime = true, 100, 2*time.Minute
-	r := l.run(t)
-	assert.GreaterOrEqual(t, r.after.done/r.before.done, 0.9)
-	assert.LessOrEqual(t, r.during.calls, 2*r.before.calls)
+	for _, lasts := range []time.Duration{2 * time.Second, time.Minute} {
+		l := manual(refusals, lasts)
+		l.Quota, l.Failing, l.RecoveryTime = true, 100, 2*time.Minute
+		r := l.run(t)
+		assert.GreaterOrEqual(t, r.after.done/r.before.done, 0.9)
+		assert.LessOrEqual(t, r.during.calls, 2*r.before.calls)
+	}
 }
 
 func TestDuplicatesDoNotEndThePauseOfBatchesInAnOutage(t *testing.T) {
 	l := manual(refusals, 20*time.Second)
 	l.Inbox, l.Duplicates, l.Failing, l.Interval, l.LongestBackoff = true, true, 100, 100*time.Millisecond, time.Second
-	l.Batch.Size, l.Workers, l.MaxUnsettled = 10, 40, 100 // in larger batches each message would soon have its turn to run alone
+	l.Batch.Size, l.Workers, l.MaxUnsettled = 10, 40, 100
 	r := l.run(t)
 	assert.Less(t, r.during.calls, 9.0, "four batches a second, and a call for the duplicates of each")
 }
@@ -179,7 +211,7 @@ func TestAFewTransientCallsCostLittleSpeed(t *testing.T) {
 	l.Batch.Size = max(l.Batch.Size, 30) // retries of smaller batches would be too few to matter
 	l.Workers, l.MaxUnsettled = 4*l.Batch.Size, 10*l.Batch.Size
 	r := l.run(t)
-	assert.GreaterOrEqual(t, r.during.done/r.before.done, 0.8)
+	assert.GreaterOrEqual(t, r.during.done/r.before.done, 0.9)
 }
 
 func TestSlowSuspectsLeaveOtherMessagesMostOfTheTime(t *testing.T) {
@@ -187,7 +219,9 @@ func TestSlowSuspectsLeaveOtherMessagesMostOfTheTime(t *testing.T) {
 	batched.Quarantine, batched.Failing, batched.CallTime = true, 8, 1500*time.Millisecond
 	plain := batched
 	plain.Batch, plain.Workers = idem.BatchOptions{}, 10
-	for name, l := range map[string]load{"plain": plain, "around Batch": batched} {
+	quick := batched
+	quick.CallTime = 900 * time.Millisecond
+	for name, l := range map[string]load{"plain": plain, "around Batch": batched, "around Batch with calls of 900 ms": quick} {
 		t.Run(name, func(t *testing.T) {
 			r := l.run(t)
 			assert.GreaterOrEqual(t, r.during.done/r.before.done, 0.75)
@@ -207,4 +241,40 @@ func TestSlowCallsOfABatchRejectNoMessage(t *testing.T) {
 	l := manual(slowCalls, 10*time.Minute)
 	l.Slow, l.Interval = 8*time.Second, 100*time.Millisecond
 	assert.Positive(t, l.run(t).during.done)
+}
+
+// The bounds are near today's figures, so that a slowdown shows.
+func TestHealthyMessagesDoNotWaitForThoseThatAreDown(t *testing.T) {
+	const ms = time.Millisecond
+	for name, tt := range map[string]struct {
+		perSecond, percentDown int
+		call, median, worst    time.Duration
+	}{
+		"1 % of 200 a second": {200, 1, 20 * ms, 35 * ms, 250 * ms},
+		"5 % of 50 a second":  {50, 5, 20 * ms, 35 * ms, 1000 * ms},
+		"calls of 100 ms":     {200, 1, 100 * ms, 150 * ms, 3000 * ms},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := manual(someDown, testkit.ByTier(time.Minute, time.Minute, 5*time.Minute))
+			l.Batch.Size, l.Workers, l.MaxUnsettled = 100, 400, 1000
+			l.Interval, l.Failing, l.CallTime, l.RefusalTime = 2*time.Second/time.Duration(tt.perSecond), tt.percentDown, tt.call, tt.call
+			r := l.run(t)
+			assert.LessOrEqual(t, r.median, tt.median)
+			assert.LessOrEqual(t, r.worst, tt.worst)
+		})
+	}
+}
+
+// One run depends on the jitter of a few backoffs, so the test takes the median of several.
+func TestGoodSuspectsFinishSoonAfterAnOutage(t *testing.T) {
+	var took []time.Duration
+	for i := range 9 {
+		l := manual(suspectsOutage, 10*time.Minute+time.Duration(i)*6*time.Second)
+		l.Quarantine, l.Failing, l.Batch, l.Workers, l.MaxUnsettled = true, 40, idem.BatchOptions{}, 16, 1000
+		l.Interval, l.CallTime = 5*time.Second, 20*time.Millisecond
+		took = append(took, l.run(t).suspects)
+	}
+	slices.Sort(took)
+	assert.LessOrEqual(t, took[len(took)/2], 90*time.Second, took)
+	assert.LessOrEqual(t, slices.Max(took), suspectsBound(10*time.Second, 30*time.Second), took)
 }
