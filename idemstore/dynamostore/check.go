@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
-	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	"github.com/aws/aws-sdk-go-v2/service/dynamodb"
 	"github.com/aws/aws-sdk-go-v2/service/dynamodb/types"
 	"github.com/aws/smithy-go"
@@ -33,13 +32,6 @@ func (s *Store) Check(ctx context.Context) error {
 		func(o *dynamodb.Options) { o.Retryer = unlessThrottled{o.Retryer} },
 	}}
 	return impatient.checkSteps(ctx)
-}
-
-// unlessThrottled retries like the client's own Retryer, but doesn't wait for throttling to end.
-type unlessThrottled struct{ aws.Retryer }
-
-func (r unlessThrottled) IsErrorRetryable(err error) bool {
-	return !isThrottled(err) && r.Retryer.IsErrorRetryable(err)
 }
 
 func (s *Store) checkSteps(ctx context.Context) error {
@@ -103,12 +95,6 @@ func (s *Store) checkTTL(ctx context.Context) error {
 		return fmt.Errorf("the TTL attribute is %q, but must be %q", name, expirationName)
 	}
 	return nil
-}
-
-// isThrottled reports whether DynamoDB has throttled a request as a whole, which the SDK retries.
-func isThrottled(err error) bool {
-	_, ok := retry.DefaultThrottleErrorCodes[errorCode(err)]
-	return ok
 }
 
 // errorCode returns the name of DynamoDB's error, or "" if err isn't one.

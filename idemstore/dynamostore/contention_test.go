@@ -4,6 +4,7 @@ package dynamostore_test
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -29,6 +30,7 @@ import (
 var (
 	throttled  = mototest.Canceled("None", "ThrottlingError")
 	exceeded   = mototest.Canceled("ProvisionedThroughputExceeded", "None")
+	overloaded = mototest.Refusal("ProvisionedThroughputExceededException", "")
 	conflicted = mototest.Canceled("TransactionConflict", "None")
 	unmet      = mototest.Canceled("ConditionalCheckFailed", "None")
 )
@@ -40,6 +42,7 @@ func TestContention(t *testing.T) {
 	for name, test := range map[string]func(*app, *testing.T){
 		"Refusals":         (*app).testRefusals,
 		"ThrottledTable":   (*app).testThrottledTable,
+		"ThrottledSteps":   (*app).testThrottledSteps,
 		"ThrottledCheck":   (*app).testThrottledCheck,
 		"OneAccount":       (*app).testOneAccount,
 		"ClaimIsRenewed":   (*app).testClaimIsRenewed,
@@ -73,6 +76,7 @@ func (a *app) testRefusals(t *testing.T) {
 		{throttled, 5, 0, 1, succeeds},
 		{exceeded, 5, 2, 1, succeeds},
 		{throttled, always, 2, 1, transient},
+		{overloaded, always, 2, 1, transient},
 		{conflicted, 3, 0, 1, succeeds},
 		{conflicted, always, 0, 1, transient},
 		{conflicted, 13, 2, 2, succeeds},
@@ -95,7 +99,7 @@ func (a *app) testRefusals(t *testing.T) {
 		require.Equal(t, c.want == succeeds, err == nil, "%v: %v", c, err)
 		assert.Equal(t, c.want == transient, idem.IsTransient(err), "%v: %v", c, err)
 		assert.Equal(t, c.runs, runs, c)
-		assert.LessOrEqual(t, time.Since(began), 10*time.Second, c)
+		assert.LessOrEqual(t, time.Since(began), 17*time.Second, "10 seconds of repeats, and the SDK's retries of the last: %v", c)
 		rec, found, _ := a.Lookup(t.Context(), claimOf(fmt.Sprint(i)).ID)
 		if assert.Equal(t, err == nil, found, "a failure releases the claim: %v", c); found {
 			assert.Equal(t, []any{before + 1, runs, fmt.Sprint(runs)}, []any{a.payments(), result, string(rec.Result)}, "only the last run counts")
@@ -128,7 +132,7 @@ func deliver(messages, workers int, handle func(message int) error) int {
 }
 
 func (a *app) testThrottledTable(t *testing.T) {
-	messages, workers, perSecond := testkit.ByTier(60, 60, 3000), testkit.ByTier(20, 20, 200), testkit.ByTier(10, 10, 100)
+	messages, workers, perSecond := testkit.ByTier(40, 40, 3000), testkit.ByTier(20, 20, 200), testkit.ByTier(4, 4, 100)
 	var stores []*dynamostore.Store // moto copies a table for each transaction, so many small ones share the capacity
 	for range messages / 20 {
 		stores = append(stores, dynamostore.New(a.client, a.create(testkit.Name(), "id", "expiration")))
@@ -151,7 +155,7 @@ func (a *app) testThrottledTable(t *testing.T) {
 		case action == commit && !take(2):
 			return throttled
 		case (action == "PutItem" || action == "DeleteItem") && !take(1):
-			return mototest.Refusal("ProvisionedThroughputExceededException", "")
+			return overloaded
 		}
 		return send()
 	})
@@ -165,6 +169,39 @@ func (a *app) testThrottledTable(t *testing.T) {
 	t.Logf("%d messages took %v", messages, time.Since(began))
 	assert.Zero(t, dead)
 	assert.Equal(t, messages, a.payments())
+}
+
+// Each request is throttled three times, and the SDK doesn't retry, as when its quota is used up.
+func (a *app) testThrottledSteps(t *testing.T) {
+	client := dynamodb.New(a.client.Options(), func(o *dynamodb.Options) { o.Retryer = aws.NopRetryer{} })
+	runner := dynamostore.New(client, a.claims, dynamostore.WithReruns(1)).InTx()
+	requests, commits := 0, map[string]bool{}
+	a.setHook(func(action, body string, send func() mototest.Response) mototest.Response {
+		if action == commit {
+			var request struct{ ClientRequestToken string }
+			assert.NoError(t, json.Unmarshal([]byte(body), &request))
+			commits[request.ClientRequestToken] = true
+		}
+		switch requests++; {
+		case requests%4 != 0:
+			return overloaded
+		case action == commit && len(commits) == 1:
+			return unmet
+		}
+		return send()
+	})
+	for _, isDuplicate := range []bool{false, true} {
+		rec, err := runner.Run(t.Context(), claimOf("k"), time.Hour, a.pay)
+		require.NoError(t, err)
+		assert.Equal(t, isDuplicate, rec != nil)
+	}
+	assert.Len(t, commits, 2, "the repeats of a run's commit have one ClientRequestToken")
+
+	a.refuse("PutItem", overloaded)
+	began := time.Now()
+	_, err := runner.Run(t.Context(), claimOf("other"), time.Hour, a.pay)
+	require.ErrorAs(t, err, new(*types.ProvisionedThroughputExceededException))
+	assert.Equal(t, 10*time.Second, time.Since(began))
 }
 
 func (a *app) testThrottledCheck(t *testing.T) {

@@ -31,8 +31,6 @@ const (
 	callTimeout = 10 * time.Second
 	// commitAttempts take a second or two, in which a dozen transactions on one item get their turns.
 	commitAttempts = 12
-	// DynamoDB grants capacity by the second, so a throttled commit pauses for a good part of one.
-	minThrottlePause, maxThrottlePause = 200 * time.Millisecond, time.Second
 )
 
 // InTx returns a Runner that commits the claim, the result, and what the work has passed to [Write]
@@ -46,7 +44,8 @@ const (
 // The work's reads aren't isolated, so give its writes conditions. A condition that fails is an error
 // of Run, unless [WithReruns] is set, and so is a write that DynamoDB finds invalid. A commit that
 // conflicts with another is repeated for a second or two, and a throttled one for 10 seconds, or until
-// the context ends. After that the error is [idem.Transient], like any other refusal.
+// the context ends. After that the error is [idem.Transient], like any other refusal. A throttled
+// claim is repeated for 10 seconds too.
 //
 // A Run inside the work of another one has a transaction of its own, which commits first. If it has
 // the same ID, in the same table, its error wraps [idem.ErrInvalidOption].
@@ -119,7 +118,7 @@ func (t *transaction) begin(ctx context.Context) (*idemstore.Record, error) {
 	limited, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	t.renewAt = time.Now().Add(renewalInterval)
-	won, err := t.store.Claim(limited, t.claim, lease)
+	won, err := whileThrottled(limited, func() (bool, error) { return t.store.Claim(limited, t.claim, lease) })
 	t.held = won || err != nil && ctx.Err() != nil // a caller that hangs up will soon try again
 	if err != nil {
 		return nil, err
@@ -127,7 +126,7 @@ func (t *transaction) begin(ctx context.Context) (*idemstore.Record, error) {
 	if won {
 		return nil, ctx.Err()
 	}
-	rec, found, err := t.store.Lookup(limited, t.claim.ID)
+	rec, found, err := t.lookup(limited)
 	switch {
 	case err != nil:
 		return nil, err
@@ -137,6 +136,14 @@ func (t *transaction) begin(ctx context.Context) (*idemstore.Record, error) {
 		return nil, enclosing.ErrOwnClaim
 	}
 	return rec.Answer(t.claim)
+}
+
+func (t *transaction) lookup(ctx context.Context) (rec idemstore.Record, found bool, err error) {
+	found, err = whileThrottled(ctx, func() (bool, error) {
+		rec, found, err = t.store.Lookup(ctx, t.claim.ID)
+		return found, err
+	})
+	return rec, found, err
 }
 
 func (t *transaction) runWork(ctx context.Context, work func(context.Context) ([]byte, error)) ([]byte, []types.TransactWriteItem, error) {
@@ -203,8 +210,10 @@ func (t *transaction) changeToken(ctx context.Context) error {
 	next := t.claim
 	next.Token = idemstore.NewToken()
 	t.renewAt = time.Now().Add(renewalInterval)
-	changed, err := t.store.putIf(limited, t.store.newItem(next, lease), isFree+" OR "+isPassing,
-		item{":holder": binary(t.claim.Token[:]), ":next": binary(next.Token[:])})
+	changed, err := whileThrottled(limited, func() (bool, error) {
+		tokens := item{":holder": binary(t.claim.Token[:]), ":next": binary(next.Token[:])}
+		return t.store.putIf(limited, t.store.newItem(next, lease), isFree+" OR "+isPassing, tokens)
+	})
 	if !changed {
 		return t.store.wrapError("renewal before a rerun", cmp.Or(err, errNotHeld))
 	}
@@ -231,19 +240,30 @@ func (t *transaction) commit(ctx context.Context, result []byte, items []types.T
 	if len(items) == 0 {
 		return nil
 	}
-	// The SDK repeats no canceled transaction, and under Lambda each failure uses up a delivery.
+	return t.send(ctx, items, writes)
+}
+
+// send repeats a transaction that is throttled or conflicts. The SDK repeats no canceled transaction,
+// and under Lambda each failure uses up a delivery.
+func (t *transaction) send(ctx context.Context, items []types.TransactWriteItem, writes int) error {
+	request := &dynamodb.TransactWriteItemsInput{TransactItems: items}
 	for began, conflicts := time.Now(), 0; ; {
 		limited, cancel := detach(ctx)
-		_, err := t.store.client.TransactWriteItems(limited, &dynamodb.TransactWriteItemsInput{TransactItems: items})
+		_, err := t.store.client.TransactWriteItems(limited, request)
 		cancel()
+		// The SDK has put a token into the request, by which DynamoDB commits only one of its copies.
+		// A canceled transaction is over, so its repeat is a new one.
+		if hasType[*types.TransactionCanceledException](err) {
+			request.ClientRequestToken = nil
+		}
 		var pause time.Duration
 		var repeat bool
 		switch {
 		case err == nil:
 			t.held = false
 			return nil
-		case hasReason(err, len(items), "ThrottlingError", "ProvisionedThroughputExceeded"):
-			pause, repeat = minThrottlePause+rand.N(maxThrottlePause-minThrottlePause), !isWorksFault(err, writes)
+		case isThrottled(err), hasReason(err, len(items), "ThrottlingError", "ProvisionedThroughputExceeded"):
+			pause, repeat = throttlePause(), !isWorksFault(err, writes)
 		case hasReason(err, len(items), "TransactionConflict"):
 			conflicts++
 			pause, repeat = racePause(conflicts), conflicts < commitAttempts

@@ -234,8 +234,8 @@ func (a *app) testCheck(t *testing.T) {
 
 func (a *app) testRefusedCommits(t *testing.T) {
 	for refusal, transient := range map[mototest.Response]bool{
-		mototest.Refusal("ProvisionedThroughputExceededException", ""): true, mototest.Refusal("AccessDeniedException", ""): true,
-		mototest.Refusal("ValidationException", ""): false,
+		mototest.Refusal("AccessDeniedException", ""): true,
+		mototest.Refusal("ValidationException", ""):   false,
 	} {
 		a.refuse(commit, refusal)
 		_, err := a.run("k", a.pay)
