@@ -48,6 +48,7 @@ type work struct {
 	name        string
 	description string
 	candidates  []candidate
+	withoutCR   *work // what the argument names without a final CR, if it has one
 }
 
 // candidate is a claim that a piece of work may have.
@@ -60,7 +61,11 @@ func (s *selector) parse(args []string) ([]work, error) {
 	works := make([]work, len(args))
 	for i, arg := range args {
 		var err error
-		if works[i], err = s.parseOne(arg); err != nil {
+		if works[i], err = s.parseOne(arg); err == nil && trimCR(arg) != arg {
+			works[i].withoutCR = new(work)
+			*works[i].withoutCR, err = s.parseOne(trimCR(arg))
+		}
+		if err != nil {
 			return nil, exitError{err, exitUsage}
 		}
 	}
@@ -72,11 +77,12 @@ func (s *selector) parseOne(arg string) (work, error) {
 	case arg == "":
 		return work{}, errors.New("an argument is empty")
 	case s.byClaim:
+		arg = trimCR(arg)
 		id, err := hex.DecodeString(arg)
 		if err != nil || len(id) != len(idemstore.ID{}) {
 			return work{}, fmt.Errorf("the claim is %q, but must be 64 hexadecimal digits", arg)
 		}
-		return work{arg, "the id " + arg, []candidate{{"", idemstore.ID(id)}}}, nil
+		return work{name: arg, description: "the id " + arg, candidates: []candidate{{"", idemstore.ID(id)}}}, nil
 	case s.endpoint != "":
 		// The endpoint only computes the id, so any runner and policy will do.
 		endpoint, err := idemhttp.New(&idemstore.ClaimFirst{Store: idemstore.NewMemory()}, s.endpoint,
@@ -85,11 +91,11 @@ func (s *selector) parseOne(arg string) (work, error) {
 			return work{}, err
 		}
 		description := fmt.Sprintf("the key %q of the scope %q at the endpoint %q", arg, s.scope, s.endpoint)
-		return work{arg, description, []candidate{{"request", endpoint.ID(s.scope, arg)}}}, nil
+		return work{name: arg, description: description, candidates: []candidate{{"request", endpoint.ID(s.scope, arg)}}}, nil
 	case s.consumer != "":
 		identity := idem.IDAt(arg, s.queue)
 		description := fmt.Sprintf("the message %q of the queue %q and the consumer %q", arg, s.queue, s.consumer)
-		return work{arg, description, []candidate{
+		return work{name: arg, description: description, candidates: []candidate{
 			{"inbox", idemstore.MessageID(s.consumer, identity)},
 			{"guard", idemstore.GuardID(s.consumer, identity)},
 		}}, nil
@@ -102,18 +108,16 @@ func lookUp(ctx context.Context, store idemstore.Store, works []work) (claims []
 	var missing []error
 	listed := map[idemstore.ID]bool{}
 	for _, w := range works {
-		known := false
-		for _, c := range w.candidates {
-			rec, found, err := store.Lookup(ctx, c.id)
-			if err != nil {
-				return nil, err
-			}
-			if found && !listed[c.id] {
-				claims, listed[c.id] = append(claims, newClaimRow(w.name, c.kind, rec)), true
-			}
-			known = known || found
+		rows, err := w.claims(ctx, store)
+		if err != nil {
+			return nil, err
 		}
-		if !known {
+		for _, row := range rows {
+			if !listed[row.record.ID] {
+				claims, listed[row.record.ID] = append(claims, row), true
+			}
+		}
+		if len(rows) == 0 {
 			missing = append(missing, fmt.Errorf("no claim for %s", w.description))
 		}
 	}
@@ -121,4 +125,20 @@ func lookUp(ctx context.Context, store idemstore.Store, works []work) (claims []
 		err = exitErrorf(exitNotFound, "%w: it wasn't handled, its claim has expired, or a name is wrong", errors.Join(missing...))
 	}
 	return claims, err
+}
+
+func (w work) claims(ctx context.Context, store idemstore.Store) (rows []claimRow, _ error) {
+	for _, c := range w.candidates {
+		rec, found, err := store.Lookup(ctx, c.id)
+		if err != nil {
+			return nil, err
+		}
+		if found {
+			rows = append(rows, newClaimRow(w.name, c.kind, rec))
+		}
+	}
+	if len(rows) == 0 && w.withoutCR != nil {
+		return w.withoutCR.claims(ctx, store)
+	}
+	return rows, nil
 }

@@ -63,6 +63,25 @@ func TestClaimsShow(t *testing.T) {
 	})
 }
 
+func TestArgumentsFromAFileWithCRLF(t *testing.T) {
+	t.Parallel()
+	d := newSQLite(t).migrated(t)
+	for _, id := range []string{"m1", "m2", "m2\r"} {
+		handled(t, d.store, messageClaim(id))
+	}
+	require.Equal(t, []string{"m1", "m2\r"}, field(d.json(t, 0, ofBilling("show", "m1\r", "m2\r")...), "id"), "an exact match comes first")
+	d.run(t, exitNotFound, ofBilling("show", "typo\r")...)
+
+	claim := messageClaim("m1")
+	d.run(t, 0, "claims", "forget", "--yes", "--claim", hex.EncodeToString(claim.ID[:])+"\r")
+	require.Equal(t, "absent", stateOf(t, d.store, claim))
+
+	outbox := d.enqueue(t, "events", events(1)...)
+	park(t, outbox, "too large", 1)
+	d.run(t, 0, "outbox", "retry", "--yes", "events", "1\r")
+	requireStats(t, outbox, 1, 0)
+}
+
 func TestAForgottenRequestRunsAgain(t *testing.T) {
 	eachStore(t, func(t *testing.T, sh shell, store idemstore.Inspector) {
 		endpoint, err := idemhttp.New(&idemstore.ClaimFirst{Store: store}, "pay", idemhttp.Policy{Scope: func(*http.Request) string { return "alice" }})

@@ -107,7 +107,36 @@ func (c *dlqCommand) open(ctx context.Context, from string, redrive bool) (_ ide
 	if err := b.checkRoute(c.route, redrive); err != nil {
 		return nil, nil, err
 	}
-	return b.open(ctx, addr, c.route)
+	queue, disconnect, err := b.open(ctx, addr, c.route)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := c.trimIDs(ctx, queue); err != nil {
+		disconnect()
+		return nil, nil, err
+	}
+	return queue, disconnect, nil
+}
+
+// trimIDs applies trimCR to each id of the filter that no dead letter has as it is.
+func (c *dlqCommand) trimIDs(ctx context.Context, queue idemdlq.Queue) error {
+	withCR := slices.DeleteFunc(slices.Clone(c.filter.IDs), func(id string) bool { return trimCR(id) == id })
+	if len(withCR) == 0 {
+		return nil
+	}
+	unknown := slices.Clone(withCR)
+	for letter, err := range queue.List(ctx, idemdlq.Filter{IDs: withCR}) {
+		if err != nil {
+			return err
+		}
+		unknown = slices.DeleteFunc(unknown, letter.HasID)
+	}
+	for i, id := range c.filter.IDs {
+		if slices.Contains(unknown, id) {
+			c.filter.IDs[i] = trimCR(id)
+		}
+	}
+	return nil
 }
 
 func (c *dlqCommand) runList(ctx context.Context, args []string) error {

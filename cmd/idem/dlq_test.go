@@ -68,6 +68,18 @@ func TestDeadLettersAreListedAndRedriven(t *testing.T) {
 	})
 }
 
+func TestDeadLetterIDsFromAFileWithCRLF(t *testing.T) {
+	t.Parallel()
+	q := newRabbitMQ(t)
+	_, channel := dialRabbitMQ(t)
+	for _, id := range []string{"m1", "m2", "m2\r"} {
+		publishConfirmed(t, channel, q.dead, amqp.Publishing{MessageId: id})
+	}
+	q.run(t, exitNotFound, q.redrive("--id", "\r", "--yes")...)
+	require.Equal(t, []object{{"moved": 2.0}}, q.json(t, 0, q.redrive("--id", "m1\r", "--id", "m2\r", "--yes")...))
+	require.Equal(t, []string{"m2"}, field(q.json(t, 0, q.list("--id", "m2\r")...), "message_id"), "the exact match was moved")
+}
+
 func TestARedriveMovesOnlyWhatItHasShown(t *testing.T) {
 	eachBroker(t, func(t *testing.T, q *queues) {
 		q.reject("shown", "no such customer", "{}")

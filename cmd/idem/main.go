@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -151,6 +152,10 @@ func (a *app) action(run func(ctx context.Context, args []string) error) func(*c
 		return run(cmd.Context(), args)
 	}
 }
+
+// trimCR removes the CR that a shell leaves on an id from a file with CRLF, unless nothing would remain.
+// The id of a message can really end in CR, so callers look for the exact id first.
+func trimCR(id string) string { return cmp.Or(strings.TrimSuffix(id, "\r"), id) }
 
 // addStoreFlags doesn't make the variable the flag's default, which the help would print.
 func (a *app) addStoreFlags(cmd *cobra.Command) {

@@ -183,7 +183,7 @@ func (c *outboxCommand) parseSeqs(args []string) ([]int64, error) {
 	seqs := make([]int64, len(args))
 	for i, arg := range args {
 		var err error
-		if seqs[i], err = strconv.ParseInt(arg, 10, 64); err != nil || seqs[i] < 1 {
+		if seqs[i], err = strconv.ParseInt(trimCR(arg), 10, 64); err != nil || seqs[i] < 1 {
 			return nil, exitErrorf(exitUsage, "a SEQ is %q, but must be a number from 1", arg)
 		}
 	}
