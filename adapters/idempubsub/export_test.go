@@ -2,4 +2,6 @@ package idempubsub
 
 import "time"
 
-func init() { probeInterval, checkInterval = 100*time.Millisecond, 0 }
+func init() {
+	probeInterval, stallInterval, checkInterval = 100*time.Millisecond, 100*time.Millisecond, 0
+}

@@ -78,9 +78,10 @@ func Run(ctx context.Context, client *pubsub.Client, subscription string, r *Rec
 	}()
 	link := r.NewLink(s.name)
 	defer link.Close()
-	var probing sync.WaitGroup
-	probing.Go(func() { s.probe(link) })
-	defer probing.Wait()
+	var background sync.WaitGroup
+	background.Go(func() { s.probe(link) })
+	background.Go(func() { s.warnOfStalls(settings.MaxOutstandingMessages) })
+	defer background.Wait()
 
 	err = r.Consume(s.running, workers, s.next)
 	s.stop()
@@ -110,6 +111,7 @@ type source struct {
 	stop        context.CancelFunc
 	stream      context.Context // ends after Drain
 	watchStream sync.Once
+	callbacks   callbacks
 }
 
 func newSource(client *pubsub.Client, name string, r *Receiver, opts []Option) (*source, error) {
@@ -142,6 +144,8 @@ func (s *source) next(ctx context.Context) (*Delivery, error) {
 func (s *source) receive(ctx context.Context, msg *pubsub.Message) {
 	// When the stream fails, Receive ends ctx, and returns only after its callbacks.
 	s.watchStream.Do(func() { context.AfterFunc(ctx, s.stop) })
+	s.callbacks.begin(msg)
+	defer s.callbacks.end(msg)
 	for s.running.Err() == nil {
 		if s.deliver(msg) {
 			msg.Ack()

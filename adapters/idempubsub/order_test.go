@@ -154,6 +154,18 @@ func TestAFailingMessageIsNeverOvertaken(t *testing.T) {
 	}
 }
 
+func TestAKeyThatFillsThePrefetchIsLogged(t *testing.T) {
+	t.Parallel()
+	e := newEager(t, keyed("a1 a2 a3 a4 a5 a6 b1"))
+	var log testkit.Log
+	r := &idempubsub.Receiver{MaxUnsettled: 5, Logger: log.Logger(), Handle: func(_ context.Context, d *idempubsub.Delivery) error {
+		assert.Equal(t, "a1", d.Msg().ID)
+		return idem.Transient(errDeclined)
+	}}
+	testkit.Start(t, func(ctx context.Context) error { return idempubsub.Run(ctx, e.client, "billing", r, 4) })
+	log.Await(t, "consumer stalled", "key=a", "limit=5")
+}
+
 // The stream stays open during Drain, and would get back what is nacked.
 func TestAStopNacksOnceAndAfterDrain(t *testing.T) {
 	t.Parallel()

@@ -1,0 +1,40 @@
+package idempubsub
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cloud.google.com/go/pubsub/v2"
+	"github.com/stretchr/testify/assert"
+
+	"github.com/idem-go/idem/internal/testkit"
+)
+
+func TestOnlyABlockedKeyWithoutProgressIsAStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log testkit.Log
+		s := &source{logger: log.Logger()}
+		s.running, s.stop = context.WithCancel(t.Context())
+		defer s.stop()
+		go s.warnOfStalls(1000)
+		time.Sleep(stallInterval / 2) // all times are simulated
+		warningsIn := func(intervals time.Duration) int {
+			before := len(log.Lines("consumer stalled"))
+			time.Sleep(intervals * stallInterval)
+			return len(log.Lines("consumer stalled")) - before
+		}
+		a, b := &pubsub.Message{OrderingKey: "a"}, &pubsub.Message{OrderingKey: "b"}
+
+		s.callbacks.begin(new(pubsub.Message))
+		assert.Zero(t, warningsIn(3), "a message without a key blocks no other")
+		s.callbacks.begin(a)
+		s.callbacks.begin(b)
+		assert.Equal(t, 2, warningsIn(3), "one for each whole interval, however many keys are blocked")
+		s.callbacks.end(b)
+		assert.Zero(t, warningsIn(1), "another message has finished")
+		s.callbacks.end(a)
+		assert.Zero(t, warningsIn(3), "no key is blocked")
+	})
+}
