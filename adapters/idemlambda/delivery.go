@@ -31,6 +31,7 @@ var _ interface {
 	idem.DeliveryCountReporter
 	idem.Grouper
 	idem.HeaderGetter
+	idem.RedeliveryReporter
 	idem.SystemNamer
 } = (*Delivery)(nil)
 
@@ -86,6 +87,9 @@ func (d *Delivery) DeliveryCount() int {
 	n, _ := strconv.Atoi(d.msg.Attributes["ApproximateReceiveCount"])
 	return max(1, n)
 }
+
+// Redelivered reports whether the message may have been delivered before.
+func (d *Delivery) Redelivered() bool { return d.msg.Attributes["ApproximateReceiveCount"] != "1" }
 
 // Ack has Lambda delete the message.
 func (d *Delivery) Ack(context.Context) error { return d.settle(idem.Ack) }

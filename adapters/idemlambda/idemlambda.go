@@ -7,12 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/aws/aws-lambda-go/events"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/adapter"
 	"github.com/idem-go/idem/internal/logging"
 )
 
@@ -168,10 +170,32 @@ func (f *function) respond(ctx context.Context, batch []*Delivery) (events.SQSEv
 	if failed == 0 {
 		return response, nil
 	}
-	err := errors.Join(append([]error{fmt.Errorf("idemlambda: %d of %d messages weren't handled", failed, len(batch))}, causes...)...)
+	err := &batchError{failed: failed, size: len(batch), causes: causes}
 	if !f.listsFailures {
 		return events.SQSEventResponse{}, err
 	}
 	logging.Log(ctx, f.receiver.Logger, slog.LevelWarn, "idemlambda: messages go back to the queue", "queue", batch[0].queue, "error", err)
 	return response, nil
 }
+
+// maxCauses is how many causes the text of a batchError has. A batch can have 10,000 messages.
+const maxCauses = 10
+
+// batchError wraps the causes of all failures of a batch.
+type batchError struct {
+	failed, size int
+	causes       []error
+}
+
+func (e *batchError) Error() string {
+	lines := []string{fmt.Sprintf("idemlambda: %d of %d messages weren't handled", e.failed, e.size)}
+	for _, cause := range e.causes[:min(len(e.causes), maxCauses)] {
+		lines = append(lines, adapter.ErrorText(cause))
+	}
+	if more := len(e.causes) - maxCauses; more > 0 {
+		lines = append(lines, fmt.Sprintf("and %d more errors", more))
+	}
+	return strings.Join(lines, "\n")
+}
+
+func (e *batchError) Unwrap() []error { return e.causes }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -98,6 +99,45 @@ func TestNoFailureIsDeleted(t *testing.T) {
 			require.NoError(t, err)
 			assert.Equal(t, strings.Fields("a1 a2 b1 b2  a2  a2 a3  a2 a3"), f.runs.Items(), "one attempt in each invocation")
 		})
+	}
+}
+
+func TestTheErrorOfABatchIsShort(t *testing.T) {
+	f := newFunction(t, func(_ context.Context, d *idemlambda.Delivery) error {
+		if d.Msg().Body == "last" {
+			return errDeclined
+		}
+		return errors.New(strings.Repeat("long ", 1000))
+	})
+	e := event("orders", strings.Repeat("m ", 999)+"last")
+	for i := range e.Records {
+		e.Records[i].MessageId = strconv.Itoa(i)
+	}
+	_, err := idemlambda.SQS(&f.Receiver, 10)(t.Context(), e)
+	require.ErrorIs(t, err, errDeclined, "it wraps also the causes that it doesn't show")
+	assert.Regexp(t, `^idemlambda: 1000 of 1000 messages weren't handled(\nmessage \d: .*long.*){10}\nand 990 more errors$`, err.Error())
+	assert.Less(t, len(err.Error()), 12_000)
+
+	assert.Len(t, strings.Fields(f.failures(t.Context(), t, 10, e)), 1000)
+	assert.Less(t, len(f.log.Lines("go back to the queue")[0]), 12_000)
+}
+
+type claimCounter struct {
+	idemstore.Store
+	claims int
+}
+
+func (c *claimCounter) Claim(ctx context.Context, claim idemstore.Claim, lease time.Duration) (bool, error) {
+	c.claims++
+	return c.Store.Claim(ctx, claim, lease)
+}
+
+func TestQuarantineMarksNoFirstDelivery(t *testing.T) {
+	for receiveCount, marks := range map[string]int{"1": 0, "2": 1, "": 1} {
+		store, e := &claimCounter{Store: idemstore.NewMemory()}, event("orders", "m")
+		e.Records[0].Attributes["ApproximateReceiveCount"] = receiveCount
+		assert.Empty(t, newFunction(t, idemstore.Quarantine(store, "billing", succeed)).failures(t.Context(), t, 1, e))
+		assert.Equal(t, marks, store.claims, "the receive count is %q", receiveCount)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"log"
 	"strconv"
+	"time"
 
 	"github.com/aws/aws-lambda-go/lambda"
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -28,11 +29,12 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	store := dynamostore.New(dynamodb.NewFromConfig(cfg), "idem_claims")
+	store := dynamostore.New(dynamodb.NewFromConfig(cfg), "idem_claims", dynamostore.WithReruns(12))
 	if err := store.Check(ctx); err != nil {
 		log.Fatal(err)
 	}
-	receiver := &idemlambda.Receiver{Handle: idemstore.Inbox(store.InTx(), "credits", credit)}
+	window := idemstore.WithInboxWindow(30 * 24 * time.Hour) // longer than SQS keeps a message and its dead letter
+	receiver := &idemlambda.Receiver{Handle: idemstore.Inbox(store.InTx(), "credits", credit, window)}
 	lambda.Start(idemlambda.SQS(receiver, 10, idemlambda.WithIDFrom(idemid.Required(idemid.JSON("payment")))))
 }
 

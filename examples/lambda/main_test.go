@@ -22,6 +22,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/dynamostore"
 	"github.com/idem-go/idem/internal/mototest"
 	"github.com/idem-go/idem/internal/testkit"
 )
@@ -83,6 +86,11 @@ func TestKills(t *testing.T) {
 		endLeases(t, admin)
 	}
 	assert.Equal(t, want, s.credited)
+
+	claim := idemstore.MessageID("credits", idem.IDAt("p-0", "payments.fifo"))
+	record, _, err := dynamostore.New(admin, "idem_claims").Lookup(t.Context(), claim)
+	require.NoError(t, err)
+	assert.Greater(t, record.Left, 2*14*24*time.Hour, "a message can spend 14 days in its queue, and 14 among the dead letters")
 }
 
 func (s *service) send(n int) {
