@@ -26,6 +26,7 @@ func newSubject(t testing.TB, timeout time.Duration, change ...func(*pgxpool.Con
 	return &sqltest.Subject{
 		Dialect: "PostgreSQL", Store: s, Runner: s.InTx(pgx.TxOptions{}), Log: logs,
 		Migrate: s.Migrate, Sweep: s.sweep, AfterCommit: AfterCommit, Count: func(from string) int { return a.count(from) },
+		Maintenance: map[string]func(context.Context) error{"Outbox.Migrate": s.Outbox("events").Migrate},
 		First: func(ctx context.Context, id idem.Identity) (bool, error) {
 			tx, _ := Tx(ctx, pool)
 			return s.First(ctx, tx, "billing", id)

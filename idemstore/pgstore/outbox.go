@@ -119,9 +119,8 @@ func (p outboxPool) Query(ctx context.Context, sql string, args []any, each func
 	return rows.Err()
 }
 
+// ExecAll needs no BEGIN, since the statements of one query are one transaction.
 func (p outboxPool) ExecAll(ctx context.Context, statements []string) error {
-	return pgx.BeginFunc(ctx, p.pool, func(tx pgx.Tx) error {
-		_, err := tx.Exec(ctx, strings.Join(statements, ";\n"))
-		return err
-	})
+	_, err := p.pool.Exec(ctx, strings.Join(statements, ";\n"))
+	return err
 }

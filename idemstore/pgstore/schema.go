@@ -65,8 +65,9 @@ func (s *Store) checkSearchPath(ctx context.Context) error {
 	return nil
 }
 
-// readCommitted is for what must see what others have committed meanwhile.
-var readCommitted = pgx.TxOptions{IsoLevel: pgx.ReadCommitted}
+// readCommitted begins a transaction of the store's own, which sees what others have committed meanwhile.
+// Its idle timeout shares the round trip of BEGIN, so the transaction is never without one.
+var readCommitted = pgx.TxOptions{BeginQuery: "BEGIN ISOLATION LEVEL READ COMMITTED; " + sqlcommon.PostgresLimitIdle}
 
 // create makes the schema and the table, one node at a time.
 func (s *Store) create(ctx context.Context, tx pgx.Tx) error {

@@ -75,7 +75,7 @@ func (s *Store) execAndRollBack(ctx context.Context, statement string) error {
 		return err
 	}
 	defer func() { _ = tx.Rollback() }()
-	return execScript(ctx, tx, statement)
+	return execScript(ctx, tx, append(slices.Clone(s.dialect.limitIdle), statement)...)
 }
 
 const (

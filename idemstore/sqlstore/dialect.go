@@ -19,6 +19,7 @@ type Dialect struct {
 	numbered         bool               // the arguments are $1, $2 instead of ?
 	words            *strings.Replacer  // for NOW, UNTIL, REST and NEW.token
 	maintenanceLevel sql.IsolationLevel // for deleting expired claims, and creating the table
+	limitIdle        []string           // makes the server end this transaction if it stays idle, where it can
 
 	// sessionLocks is set if a lock belongs to the connection, and outlives its transaction.
 	sessionLocks bool
@@ -38,7 +39,7 @@ type Dialect struct {
 	oldestExpired string // the query of sqlcommon.SweepCursor; empty if deleted rows leave nothing behind
 	sweep         string // deletes at most sqlcommon.SweepSize expired claims, from the position @from on
 	sweepView     string // the same, if the server refuses that
-	currentSchema string // selects the schema in which a connection finds the table
+	currentSchema string // selects the schema in which a connection finds the table, and does what limitIdle does
 	inOtherSchema string // affects a row if that isn't its argument; it is sent as it is
 
 	countUnfinished string                   // counts the unfinished claims among @ids

@@ -110,6 +110,16 @@ func (s *Store) standalone(ctx context.Context, run func(context.Context, Tx) er
 
 // maintain is the [Begin] for statements that create or scan the table.
 func (s *Store) maintain(ctx context.Context, run func(context.Context, Tx) error) error {
+	return s.atMaintenanceLevel(ctx, func(ctx context.Context, tx Tx) error {
+		if err := execScript(ctx, tx, s.dialect.limitIdle...); err != nil {
+			return err
+		}
+		return run(ctx, tx)
+	})
+}
+
+// atMaintenanceLevel is maintain for a caller that limits the idle time by itself.
+func (s *Store) atMaintenanceLevel(ctx context.Context, run func(context.Context, Tx) error) error {
 	return runTx(ctx, s.db, &sql.TxOptions{Isolation: s.dialect.maintenanceLevel}, func(tx Tx) error { return run(ctx, tx) })
 }
 

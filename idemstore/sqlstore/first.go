@@ -100,7 +100,7 @@ func (s *Store) checkFirst(ctx context.Context, tx Tx) error {
 	return s.checkUsersTx(ctx, tx)
 }
 
-// checkUsersTx fails if tx is no transaction, and warns if it is in a schema that is never purged.
+// checkUsersTx fails if tx is no transaction, and warns if it is in a schema that the purge may miss.
 func (s *Store) checkUsersTx(ctx context.Context, tx Tx) error {
 	if err := s.dialect.requireTx(ctx, tx); err != nil {
 		return err

@@ -24,6 +24,7 @@ func postgresDialect() Dialect {
 			"REST", "(extract(epoch FROM expires_at - clock_timestamp()) * 1000000)::bigint",
 			"NEW", "excluded"),
 		maintenanceLevel: sql.LevelReadCommitted, // at SERIALIZABLE it could abort claims
+		limitIdle:        []string{sqlcommon.PostgresLimitIdle},
 		insert:           insertPostgres,
 		claim:            insertPostgres + ` WHERE pg_try_advisory_xact_lock(LOCKSPACE # @lock::bigint)`,
 		replace:          onConflict,
@@ -36,7 +37,7 @@ func postgresDialect() Dialect {
 		oldestExpired: strings.ReplaceAll(sqlcommon.PostgresOldestExpired, "$1", "@from"),
 		sweep:         strings.ReplaceAll(sqlcommon.PostgresSweepByAddress, "$1", "@from"),
 		sweepView:     strings.ReplaceAll(sqlcommon.PostgresSweepByID, "$1", "@from"),
-		currentSchema: sqlcommon.PostgresPathSchema,
+		currentSchema: sqlcommon.PostgresPathSchema + " FROM " + sqlcommon.PostgresIdleTimeout,
 		inOtherSchema: "SELECT 1 WHERE (" + sqlcommon.PostgresPathSchema + ") <> $1::text",
 
 		countUnfinished: strings.ReplaceAll(sqlcommon.PostgresCountUnfinished, "$1", "@ids"),

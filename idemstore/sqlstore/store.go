@@ -25,7 +25,7 @@ type Store struct {
 
 	running      sync.Map // the IDs whose work this process does in a transaction
 	sweeper      sqlcommon.Sweeper
-	sweepCursor  sqlcommon.SweepCursor
+	sweepCursors sync.Map // a *sqlcommon.SweepCursor for each schema in which a deletion has run
 	sweepsView   sqlcommon.Fallback
 	sweptSchema  sweptSchema
 	session      atomic.Pointer[session] // see poolSession

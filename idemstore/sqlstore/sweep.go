@@ -9,11 +9,12 @@ import (
 // sweep deletes some expired claims.
 func (s *Store) sweep(ctx context.Context) (int64, error) {
 	return s.sweepsView.Run(s.sql.sweep.text, s.sql.sweepView.text, func(text string) (int64, error) {
-		return callIn(ctx, s.timeout, s.maintain, func(ctx context.Context, tx Tx) (int64, error) {
-			if err := s.sweptSchema.inSweep(ctx, s, tx); err != nil {
+		return callIn(ctx, s.timeout, s.atMaintenanceLevel, func(ctx context.Context, tx Tx) (int64, error) {
+			schema, err := s.startSweep(ctx, tx)
+			if err != nil {
 				return 0, err
 			}
-			oldest, found, err := s.oldestExpired(ctx, tx)
+			oldest, found, err := s.oldestExpired(ctx, tx, schema)
 			if err != nil || !found {
 				return 0, err
 			}
@@ -22,12 +23,28 @@ func (s *Store) sweep(ctx context.Context) (int64, error) {
 	})
 }
 
-func (s *Store) oldestExpired(ctx context.Context, tx Tx) (oldest int64, found bool, err error) {
+// startSweep limits the idle time of tx, and returns the schema in which tx finds the table. One round
+// trip does both.
+func (s *Store) startSweep(ctx context.Context, tx Tx) (schema string, err error) {
+	if !s.followsConnection() {
+		return s.schema, execScript(ctx, tx, s.dialect.limitIdle...)
+	}
+	if err := scanRow(ctx, tx, s.dialect.currentSchema, nil, &schema); err != nil {
+		return "", err
+	}
+	s.sweptSchema.note(schema)
+	return schema, nil
+}
+
+// oldestExpired advances the cursor of the table in that schema. Each table has its own cursor, since
+// the pool's connections may have been switched to the schemas of different tenants.
+func (s *Store) oldestExpired(ctx context.Context, tx Tx, schema string) (oldest int64, found bool, err error) {
 	query := s.sql.oldestExpired
 	if query.text == "" {
 		return 0, true, nil
 	}
-	return s.sweepCursor.Advance(func(from int64) (oldest int64, found bool, err error) {
+	cursor, _ := s.sweepCursors.LoadOrStore(schema, new(sqlcommon.SweepCursor))
+	return cursor.(*sqlcommon.SweepCursor).Advance(func(from int64) (oldest int64, found bool, err error) {
 		err = scanRow(ctx, tx, query.text, query.args(values{"from": from}), &oldest, &found)
 		return oldest, found, err
 	})

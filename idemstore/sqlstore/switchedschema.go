@@ -83,16 +83,10 @@ type sweptSchema struct {
 	throttle backoff.Throttle
 }
 
-func (c *sweptSchema) inSweep(ctx context.Context, s *Store, tx Tx) error {
-	if !s.followsConnection() || !c.throttle.Allow(time.Minute) {
-		return nil
-	}
-	var schema string
-	err := scanRow(ctx, tx, s.dialect.currentSchema, nil, &schema)
-	if err == nil {
+func (c *sweptSchema) note(schema string) {
+	if c.throttle.Allow(time.Minute) {
 		c.noted.Store(&schema)
 	}
-	return err
 }
 
 func (c *sweptSchema) isDue() bool { return c.noted.Load() != nil }
@@ -104,8 +98,9 @@ func (c *sweptSchema) compare(ctx context.Context, s *Store, tx Tx) error {
 	}
 	switched, err := execAndCount(ctx, tx, s.dialect.inOtherSchema, []any{*swept})
 	if switched > 0 {
-		sqlcommon.Warn(ctx, s.logger, "sqlstore: claims are written in a schema from which this store deletes no expired ones",
-			"deleting_in", *swept, "hint", "give each schema a store of its own, with WithSchema")
+		sqlcommon.Warn(ctx, s.logger, "sqlstore: claims are written in another schema than the one that was purged, so expired ones may stay",
+			"deleting_in", *swept, "hint", "the purge reaches only the schemas in which the pool's connections are left; "+
+				"give each schema a store of its own, with WithSchema")
 	}
 	return s.wrapError("finding the schema", err)
 }

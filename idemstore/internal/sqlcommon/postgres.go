@@ -53,6 +53,10 @@ const (
 	PostgresIdleTimeout = `set_config('idle_in_transaction_session_timeout', coalesce(nullif(
 		current_setting('idle_in_transaction_session_timeout'), '0'), '1min'), true)`
 
+	// PostgresLimitIdle is the first statement of a transaction of the store's own. Without it, a frozen
+	// process would keep that transaction's locks, and hold back VACUUM.
+	PostgresLimitIdle = `SELECT ` + PostgresIdleTimeout
+
 	// PostgresOldestExpired is the query of [SweepCursor.Advance], with the position as $1.
 	PostgresOldestExpired = `SELECT (extract(epoch FROM coalesce(min(expires_at), now())) * 1000000)::bigint, count(*) > 0
 		FROM (SELECT expires_at ` + postgresExpired + ` LIMIT 1) oldest`

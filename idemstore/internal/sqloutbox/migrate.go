@@ -69,7 +69,7 @@ func (t *Table) create(ctx context.Context) error {
 // createOnPostgres creates the schema too. It takes the lock of Store.Migrate, which may
 // be creating the same one.
 func (t *Table) createOnPostgres(ctx context.Context, tables []string) error {
-	statements := []string{sqlcommon.PostgresMigrationLock}
+	statements := []string{sqlcommon.PostgresLimitIdle, sqlcommon.PostgresMigrationLock}
 	if t.schema != "" {
 		// Even with IF NOT EXISTS, CREATE SCHEMA needs a right on the whole database.
 		found, err := t.exists(ctx, "SELECT 1 FROM pg_namespace WHERE nspname = @schema::name", params{"schema": t.schema})

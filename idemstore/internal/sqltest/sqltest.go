@@ -34,6 +34,9 @@ type Subject struct {
 	Exec        func(ctx context.Context, sql string, args ...any) error // through the store's DB function
 	Count       func(from string) int
 
+	// Maintenance has the store's other calls that may begin a transaction, by name.
+	Maintenance map[string]func(context.Context) error
+
 	// These use the transaction of Runner that ctx belongs to, and the consumer "billing".
 	First      func(ctx context.Context, id idem.Identity) (bool, error)
 	FirstBatch func(ctx context.Context, ids []idem.Identity) ([]bool, error)
@@ -58,6 +61,7 @@ func Run(t *testing.T, open func(*testing.T) *Subject) {
 		"SweepOfPartitions":  (*Subject).checkSweepOfPartitions,
 		"SweepOfAView":       (*Subject).checkSweepOfAView,
 		"ClaimIsWrittenOnce": (*Subject).checkClaimIsWrittenOnce,
+		"FrozenProcess":      (*Subject).checkFrozenProcess,
 		"WrongTable":         (*Subject).checkWrongTable,
 
 		"MessageThatCostsItsConnection":   (*Subject).checkMessageThatCostsItsConnection,

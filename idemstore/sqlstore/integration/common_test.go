@@ -18,6 +18,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/internal/sqltest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/idemstore/sqlstore/internal/testhook"
 	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
@@ -43,6 +44,21 @@ func newSubjectOn(t testing.TB, db *sql.DB, dialect Dialect, opts ...Option) *sq
 	return &sqltest.Subject{
 		Dialect: nameOf(dialect), Store: s, Runner: s.InSQLTx(nil), Log: logs,
 		Migrate: s.Migrate, Sweep: a.sweep, AfterCommit: AfterCommit, Count: a.count,
+		Maintenance: map[string]func(context.Context) error{
+			"Outbox.Migrate": s.Outbox("events").Migrate,
+			"the purge WithSchema": func(ctx context.Context) error {
+				var schema string
+				if err := db.QueryRowContext(ctx, "SELECT current_schema()").Scan(&schema); err != nil {
+					return err
+				}
+				_, err := testhook.Sweep(ctx, New(db, dialect, WithSchema(schema)))
+				return err
+			},
+			"Diagnose": func(ctx context.Context) error {
+				_, err := s.Diagnose(ctx)
+				return err
+			},
+		},
 		First: func(ctx context.Context, id idem.Identity) (bool, error) {
 			tx, _ := TxFrom(ctx, db)
 			return s.First(ctx, tx, "billing", id)

@@ -148,7 +148,7 @@ func TestASwitchedSchemaIsNamedAsTheCause(t *testing.T) {
 	}
 }
 
-// Expired claims are deleted through the pool, which doesn't follow a transaction to a tenant's schema.
+// Expired claims are deleted through the pool, whose connections may not be in a tenant's schema.
 func TestClaimsThatAreNeverDeletedAreLogged(t *testing.T) {
 	for i, use := range []string{"SET LOCAL search_path = ", "USE "} {
 		t.Run(databases[i].name, func(t *testing.T) {
@@ -176,7 +176,36 @@ func TestClaimsThatAreNeverDeletedAreLogged(t *testing.T) {
 					_, err := store.First(ctx, execOnly{tx.(*sql.Tx)}, "billing", idem.ID("m"))
 					return err
 				}))
-				assert.Len(t, log.Lines("deletes no expired ones", home), warnings)
+				assert.Len(t, log.Lines("expired ones may stay", home), warnings)
+			}
+		})
+	}
+}
+
+// A Begin that switches its session leaves the connection in the tenant's schema, and the purge follows.
+func TestThePurgeReachesEachTenant(t *testing.T) {
+	for i, use := range []string{"SET search_path = ", "USE "} {
+		t.Run(databases[i].name, func(t *testing.T) {
+			t.Parallel()
+			a := newApp(t, databases[i])
+			a.db.SetMaxOpenConns(1)
+			a.Store = New(a.db, a.dialect, WithLogger(new(testkit.Log).Logger()))
+			schemas := make([]string, 10)
+			for n := range schemas {
+				tenant := newApp(t, databases[i])
+				current := []string{"SELECT current_schema()", "SELECT DATABASE()"}[i]
+				require.NoError(t, tenant.db.QueryRowContext(t.Context(), current).Scan(&schemas[n]))
+				require.NoError(t, tenant.db.Close())
+			}
+			// Each tenant's claim has expired before that of the tenant before it.
+			for round := range 2 {
+				for n, schema := range schemas {
+					a.must(use + schema)
+					a.must(fmt.Sprintf("INSERT INTO idem_claims VALUES ('%d', '', '', true, NULL, '%d-01-01')", round, 2000+round*len(schemas)-n))
+					_, err := a.sweep(t.Context())
+					require.NoError(t, err)
+					assert.Zero(t, a.count("idem_claims"), "tenant %d in round %d", n, round)
+				}
 			}
 		})
 	}
