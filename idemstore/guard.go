@@ -81,6 +81,10 @@ func init() {
 
 // NewGuard returns a guard on a store. Guards of the same name share their claims: use the
 // name of the consumer, such as "billing". Call [Guard.Close] before the program ends.
+//
+// If the store's writes can take as long as a second, give its pool a connection for each handler that
+// runs at once. In a smaller pool, slow completions wait for one another, and a claim can expire before
+// its completion is written. A duplicate may then run, even with [FailClosed].
 func NewGuard(s Store, name string, opts ...Option) (*Guard, error) {
 	calls := make(semaphore.Semaphore, maxBackgroundCalls)
 	g := &Guard{
