@@ -144,7 +144,9 @@ type lane[D Delivery] struct {
 }
 
 // run calls the handler, and reports whether a message has succeeded, or else one has met an outage.
+//
 // In an outage calls fail quickly, and without a pause they would follow each other too fast to fill.
+// Retries that fail while new messages succeed are no outage, and a pause would keep their workers.
 func (b *batcher[D]) run(l *lane[D], members []*member[D]) (succeeded, down bool) {
 	switch results := b.calls.run(members); {
 	case slices.ContainsFunc(results, isSuccess):
@@ -152,7 +154,7 @@ func (b *batcher[D]) run(l *lane[D], members []*member[D]) (succeeded, down bool
 		b.retries.failures.Store(0)
 		return true, false
 	case slices.ContainsFunc(results, IsTransient):
-		if n := l.failures.Add(1); n > 1 {
+		if n := l.failures.Add(1); n > 1 && b.fresh.failures.Load() > 0 {
 			l.queue.Pause(backoff.Exponential(int(n), firstBatchPause, maxBatchPause))
 		}
 		return false, true

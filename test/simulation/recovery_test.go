@@ -88,8 +88,8 @@ func drawLoad(d dice) load {
 		l.Slow, l.Pool = l.Lease/5, 2*l.Workers
 	case slowSuspects:
 		l.Failing = 1 + d.IntN(3)
-	case someDown: // for long enough that they pile up
-		l.Failing, l.Lasts = oneOf(d, 2, 5), d.span(time.Minute, 3*time.Minute)
+	case someDown: // they pile up, and with the healthy messages of their batches use half of the calls for retries
+		l.Failing, l.Lasts, l.Quota = 2, d.span(4*time.Minute, 6*time.Minute), l.Quota && d.percent(30)
 	case suspectsOutage:
 		l.Failing, l.Lasts = 10+d.IntN(10), d.span(time.Minute, 2*time.Minute)
 	}
@@ -104,8 +104,8 @@ func playRecovery(w *world) {
 	// Healthy messages of a failed batch need a call each, for which a quota that batches nearly use up has no room.
 	lacksCalls := l.Quota && l.Batch.Size > 0
 	switch fed := 2 / l.Interval.Seconds(); {
-	case r.median > 3*l.CallTime && !lacksCalls:
-		w.fail(healthyGoOn, "while some messages are down, half of the others wait for over %v", r.median)
+	case r.most > 2*l.LongestBackoff && !lacksCalls: // a healthy message gets through with its first few retries
+		w.fail(healthyGoOn, "while some messages are down, a tenth of the others wait for over %v", r.most)
 	case r.suspects > suspectsBound(l.Timeout, l.LongestBackoff)+time.Duration(l.Failing)*4*l.CallTime:
 		w.fail(healthyGoOn, "the last good suspect is done %v after the outage", r.suspects)
 	case r.after.done < 0.8*fed && l.Trouble != suspectsOutage: // the hanging suspect goes on taking its share
@@ -130,8 +130,8 @@ type tally struct{ done, calls, storeCalls float64 }
 type rates struct {
 	before, during, after, overall tally
 
-	median, worst time.Duration // healthy messages' wait while some are down; worst is the 99th percentile
-	suspects      time.Duration // from the end of the trouble until the last good suspect is done
+	median, most, worst time.Duration // healthy messages' wait while some are down: the percentiles 50, 90 and 99
+	suspects            time.Duration // from the end of the trouble until the last good suspect is done
 }
 
 func (l load) play(w *world) (r rates) {
@@ -151,10 +151,11 @@ func (l load) play(w *world) (r rates) {
 	s.beginTrouble()
 	w.pause(l.Lasts / 2)
 	r.during = measure(l.Lasts / 2)
-	r.median, r.worst = s.healthyWait(50), s.healthyWait(99)
+	r.median, r.most, r.worst = s.healthyWait(50), s.healthyWait(90), s.healthyWait(99)
 	s.troubled = false
 	w.note("the trouble is over")
-	for ; l.Trouble == suspectsOutage && s.suspects > 0 && r.suspects < time.Hour; r.suspects += time.Second {
+	// Each suspect stops all other messages for its last run, so the recovery begins after those runs.
+	for ; s.suspects > 0 && r.suspects < time.Hour; r.suspects += time.Second {
 		w.pause(time.Second)
 	}
 	w.pause(cmp.Or(l.RecoveryTime, 2*cmp.Or(l.LongestBackoff, 30*time.Second)))
