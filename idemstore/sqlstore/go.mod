@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261226184638-12970ae39d8c
+require github.com/idem-go/idem v0.0.0-20261226193945-50451ad56a51
