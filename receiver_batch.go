@@ -19,6 +19,7 @@ import (
 	"github.com/idem-go/idem/internal/inboxrun"
 	"github.com/idem-go/idem/internal/logging"
 	"github.com/idem-go/idem/internal/overtime"
+	"github.com/idem-go/idem/internal/semaphore"
 )
 
 // BatchOptions bound the calls of a [Batch].
@@ -36,6 +37,9 @@ const (
 	batchLinger             = 50 * time.Millisecond
 	firstBatchPause         = 5 * time.Millisecond
 	maxBatchPause           = time.Second
+
+	// chanceFailures in a row don't shrink the batches of retries, since any call may fail by chance.
+	chanceFailures = 2
 )
 
 // BatchErrors is an error with which the handler of a [Batch] gives each message a result of its
@@ -87,7 +91,7 @@ func (e BatchErrors) Unwrap() []error {
 // [BatchErrors].
 //
 // Retries never share a call with new messages. After a Transient error they have batches of their
-// own, which shrink by half when one fails, and grow again when one succeeds. After any other failure,
+// own, which shrink by half while they keep failing, and grow again when one succeeds. After any other failure,
 // or a timeout, a message's retries run alone.
 //
 // The context of a call has the values of its first message's, and ends when that of any of its
@@ -107,6 +111,7 @@ func Batch[D Delivery](handle func(context.Context, []D) error, opts BatchOption
 		},
 	}
 	b.retrySize.Store(int64(b.limits.Size))
+	b.aloneCalls = make(semaphore.Semaphore, max(1, b.limits.InFlight-1))
 	b.fresh.queue = batch.NewQueue(b.limits, func(members []*member[D]) { b.run(&b.fresh, members) })
 	b.retries.queue = batch.NewRetryQueue(b.limits, func() int { return int(b.retrySize.Load()) }, (*member[D]).runsAlone, b.runRetries)
 	return b.receive
@@ -132,7 +137,9 @@ type batcher[D Delivery] struct {
 	calls          batchCalls[D]
 	limits         batch.Limits
 	fresh, retries lane[D]
-	retrySize      atomic.Int64 // the most messages in the next batch of retries
+	retrySize      atomic.Int64        // the most messages in the next batch of retries
+	retryFailures  atomic.Int64        // batches of retries that have failed in a row
+	aloneCalls     semaphore.Semaphore // retries that run alone may hang, so they leave a call to the other retries
 	workersChecked atomic.Bool
 }
 
@@ -169,8 +176,9 @@ func (b *batcher[D]) runRetries(members []*member[D]) {
 	switch succeeded, down := b.run(&b.retries, members); {
 	case wasAlone:
 	case succeeded:
+		b.retryFailures.Store(0)
 		b.retrySize.Store(min(max(b.retrySize.Load(), 2*n), int64(b.limits.Size)))
-	case down:
+	case down && b.retryFailures.Add(1) > chanceFailures:
 		b.retrySize.Store(max(1, n/2))
 	}
 }
@@ -186,6 +194,12 @@ func (b *batcher[D]) receive(ctx context.Context, d D) error {
 	b.checkWorkers(ctx)
 	m := &member[D]{ctx: ctx, d: d, arrived: time.Now(), result: make(chan error, 1)}
 	m.batching, _ = ctx.Value(retryKey{}).(batching)
+	if m.runsAlone() {
+		if !b.aloneCalls.Acquire(ctx) {
+			return errNoCall
+		}
+		defer b.aloneCalls.Release()
+	}
 	queue := b.fresh.queue
 	if m.batching != asNew {
 		queue = b.retries.queue

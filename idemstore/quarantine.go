@@ -37,7 +37,8 @@ var ErrQuarantined = errors.New("idemstore: the message is quarantined: its proc
 //
 // Waiting for a suspect, or for a run in another process, uses up no attempt. The time waited is
 // added to the deadline of [idem.Receiver.Timeout]. Suspects that fail without killing the process
-// keep their marks, and get a fifth of the time for their retries.
+// keep their marks, and get a fifth of the time for their retries. They get more while other suspects
+// recover, since each recovery lets them run early.
 func Quarantine[D idem.Delivery](store Store, consumer string, handle func(context.Context, D) error, opts ...QuarantineOption) func(context.Context, D) error {
 	q := &quarantine[D]{consumer: consumer, handle: handle}
 	q.options = quarantineOptions{lease: defaultQuarantineLease, maxRun: defaultQuarantineMaxRun, lock: new(QuarantineLock)}

@@ -80,7 +80,7 @@ func Run(ctx context.Context, client *pubsub.Client, subscription string, r *Rec
 	defer link.Close()
 	var background sync.WaitGroup
 	background.Go(func() { s.probe(link) })
-	background.Go(func() { s.warnOfStalls(settings.MaxOutstandingMessages) })
+	background.Go(func() { s.warnOfStalls(r.Status, settings.MaxOutstandingMessages) })
 	defer background.Wait()
 
 	err = r.Consume(s.running, workers, s.next)

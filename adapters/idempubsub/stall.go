@@ -8,6 +8,7 @@ import (
 
 	"cloud.google.com/go/pubsub/v2"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/logging"
 )
@@ -33,11 +34,11 @@ func (c *callbacks) end(msg *pubsub.Message) {
 	c.keyed.Delete(msg)
 }
 
-// warnOfStalls logs when a message blocks its key, and no other message arrives or finishes. The later
+// warnOfStalls logs when a failing message blocks its key, and no other message arrives or finishes. The later
 // messages of the key wait inside the client, so neither the Receiver nor this source can count them.
-func (s *source) warnOfStalls(prefetch int) {
+func (s *source) warnOfStalls(status func() idem.Status, prefetch int) {
 	for backoff.Sleep(s.running, stallInterval) {
-		if s.callbacks.progressed.Swap(false) {
+		if s.callbacks.progressed.Swap(false) || status().BackingOff == 0 { // a handler that is only slow is no stall
 			continue
 		}
 		for _, key := range s.callbacks.keyed.Range {

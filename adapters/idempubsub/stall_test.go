@@ -2,6 +2,7 @@ package idempubsub
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"cloud.google.com/go/pubsub/v2"
 	"github.com/stretchr/testify/assert"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -18,7 +20,9 @@ func TestOnlyABlockedKeyWithoutProgressIsAStall(t *testing.T) {
 		s := &source{logger: log.Logger()}
 		s.running, s.stop = context.WithCancel(t.Context())
 		defer s.stop()
-		go s.warnOfStalls(1000)
+		var backingOff atomic.Int32
+		backingOff.Store(1)
+		go s.warnOfStalls(func() idem.Status { return idem.Status{BackingOff: int(backingOff.Load())} }, 1000)
 		time.Sleep(stallInterval / 2) // all times are simulated
 		warningsIn := func(intervals time.Duration) int {
 			before := len(log.Lines("consumer stalled"))
@@ -32,6 +36,9 @@ func TestOnlyABlockedKeyWithoutProgressIsAStall(t *testing.T) {
 		s.callbacks.begin(a)
 		s.callbacks.begin(b)
 		assert.Equal(t, 2, warningsIn(3), "one for each whole interval, however many keys are blocked")
+		backingOff.Store(0)
+		assert.Zero(t, warningsIn(3), "the handlers are only slow")
+		backingOff.Store(1)
 		s.callbacks.end(b)
 		assert.Zero(t, warningsIn(1), "another message has finished")
 		s.callbacks.end(a)

@@ -78,7 +78,11 @@ func (r inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, wo
 				continue
 			}
 		}
-		return t.finish(ctx, err, len(items))
+		rec, err := t.finish(ctx, err, len(items))
+		if err != nil && run > 1 {
+			err = fmt.Errorf("dynamostore: run %d of at most %d: %w", run, r.store.reruns+1, err)
+		}
+		return rec, err
 	}
 }
 

@@ -136,15 +136,19 @@ func (s *service) next(ctx context.Context) (*parcel, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.queue) == 0 {
-		if err := s.sleep(ctx, time.Duration(s.customers)*s.Interval-s.now()); err != nil {
+		due := time.Duration(s.customers) * s.Interval
+		if s.Trouble == someDown { // otherwise waits would depend on the phase between the feed and the calls
+			due += s.dice.within(s.Interval)
+		}
+		if err := s.sleep(ctx, due-s.now()); err != nil {
 			return nil, err
 		}
 		s.customers++
 		customer := strconv.Itoa(s.customers)
 		paid := &order{id: "paid" + customer, customer: customer, mirror: s.customers%3 == 0}
 		shipped := &order{id: "shipped" + customer, customer: customer}
-		if s.has(someDown) {
-			s.noteFed(paid, shipped)
+		if s.has(someDown) || s.troubled && s.Hanging > 0 {
+			s.noteFed(due, paid, shipped)
 		}
 		if s.queue = append(s.queue, paid, shipped); s.Duplicates {
 			s.queue = append(s.queue, paid)
@@ -156,10 +160,10 @@ func (s *service) next(ctx context.Context) (*parcel, error) {
 }
 
 // noteFed takes a share of the orders down. A later order of the same group then has to wait too.
-func (s *service) noteFed(orders ...*order) {
+func (s *service) noteFed(at moment, orders ...*order) {
 	waits := false
 	for _, o := range orders {
-		o.fedAt, o.down = time.Duration(s.customers-1)*s.Interval, s.dice.percent(s.Failing)
+		o.fedAt, o.down = at, s.has(someDown) && s.dice.percent(s.Failing)
 		if waits = o.down || waits && s.Grouped; !waits {
 			s.unfinished[o] = true
 		}
@@ -182,6 +186,9 @@ func (s *service) healthyWait(percent int) time.Duration {
 func (s *service) beginTrouble() {
 	s.note("FAULT: %s", s.Trouble)
 	s.troubled = true
+	for i := range s.Hanging {
+		s.queue = append(s.queue, &order{id: "hanging" + strconv.Itoa(i), hangs: true})
+	}
 	if s.Trouble == suspectsOutage {
 		s.feedSuspect(&order{id: "hanging suspect", hangs: true})
 	}

@@ -37,6 +37,7 @@ type load struct {
 	Trouble      trouble
 	Lasts, Slow  time.Duration // Slow is the most that a slow call takes
 	Failing      int           // in percent of the calls or messages, or the number of suspects
+	Hanging      int           // messages that come with the trouble, and hang for good
 	RecoveryTime time.Duration // 0 is twice the longest backoff
 }
 
@@ -207,12 +208,14 @@ func TestDuplicatesDoNotEndThePauseOfBatchesInAnOutage(t *testing.T) {
 }
 
 func TestAFewTransientCallsCostLittleSpeed(t *testing.T) {
-	l := manual(refusals, time.Minute)
-	l.Failing = 5
-	l.Batch.Size = max(l.Batch.Size, 30) // retries of smaller batches would be too few to matter
-	l.Workers, l.MaxUnsettled = 4*l.Batch.Size, 10*l.Batch.Size
-	r := l.run(t)
-	assert.GreaterOrEqual(t, r.during.done/r.before.done, 0.9)
+	for failing, least := range map[int]float64{5: 0.9, 30: 0.84} {
+		l := manual(refusals, 2*time.Minute)
+		l.Failing = failing
+		l.Batch.Size = max(l.Batch.Size, 30) // retries of smaller batches would be too few to matter
+		l.Workers, l.MaxUnsettled = 4*l.Batch.Size, 10*l.Batch.Size
+		r := l.run(t)
+		assert.GreaterOrEqual(t, r.during.done*l.CallTime.Seconds()/float64(l.Workers), least, "%d %% of the calls fail", failing)
+	}
 }
 
 func TestSlowSuspectsLeaveOtherMessagesMostOfTheTime(t *testing.T) {
@@ -244,7 +247,8 @@ func TestSlowCallsOfABatchRejectNoMessage(t *testing.T) {
 	assert.Positive(t, l.run(t).during.done)
 }
 
-// The bounds are near today's figures, so that a slowdown shows.
+// The bounds are near today's figures, so that a slowdown shows. The 99th percentile moves in whole
+// backoffs, each twice as long as the one before.
 func TestHealthyMessagesDoNotWaitForThoseThatAreDown(t *testing.T) {
 	const ms = time.Millisecond
 	for name, tt := range map[string]struct {
@@ -253,7 +257,7 @@ func TestHealthyMessagesDoNotWaitForThoseThatAreDown(t *testing.T) {
 	}{
 		"1 % of 200 a second": {200, 1, 20 * ms, 35 * ms, 250 * ms},
 		"5 % of 50 a second":  {50, 5, 20 * ms, 35 * ms, 1000 * ms},
-		"calls of 100 ms":     {200, 1, 100 * ms, 150 * ms, 3000 * ms},
+		"calls of 100 ms":     {200, 1, 100 * ms, 150 * ms, 8000 * ms},
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := manual(someDown, testkit.ByTier(time.Minute, time.Minute, 5*time.Minute))
@@ -264,6 +268,13 @@ func TestHealthyMessagesDoNotWaitForThoseThatAreDown(t *testing.T) {
 			assert.LessOrEqual(t, r.worst, tt.worst)
 		})
 	}
+}
+
+func TestMessagesThatHangLeaveACallToOtherRetries(t *testing.T) {
+	l := manual(refusals, 5*time.Minute)
+	l.Batch.Size, l.Workers, l.MaxUnsettled = 20, 80, 1000
+	l.Interval, l.CallTime, l.Failing, l.Hanging = 40*time.Millisecond, 100*time.Millisecond, 5, 8
+	assert.LessOrEqual(t, l.run(t).most, 500*time.Millisecond)
 }
 
 // One run depends on the jitter of a few backoffs, so the test takes the median of several.
