@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemamqp
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261226193945-50451ad56a51
+	github.com/idem-go/idem v0.0.0-20261226194829-5b45698b4fdb
 	github.com/rabbitmq/amqp091-go v1.16.0
 	github.com/stretchr/testify v1.12.1
 )

@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemnats
 go 1.26.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261226193945-50451ad56a51
+	github.com/idem-go/idem v0.0.0-20261226194829-5b45698b4fdb
 	github.com/nats-io/nats.go v1.55.0
 	github.com/stretchr/testify v1.12.1
 )

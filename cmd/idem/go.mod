@@ -9,14 +9,14 @@ require (
 	github.com/aws/aws-sdk-go-v2/config v1.33.16
 	github.com/aws/aws-sdk-go-v2/service/sqs v1.53.0
 	github.com/go-sql-driver/mysql v1.11.0
-	github.com/idem-go/idem v0.0.0-20261226193945-50451ad56a51
-	github.com/idem-go/idem/adapters/idemamqp v0.0.0-20261226184643-bfe95b48e67d
-	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261226192230-554a97eac0ad
-	github.com/idem-go/idem/adapters/idemnats v0.0.0-20261226184643-bfe95b48e67d
-	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261226184643-bfe95b48e67d
-	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261226184643-bfe95b48e67d
-	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261226184643-bfe95b48e67d
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226193555-93c263a10bf5
+	github.com/idem-go/idem v0.0.0-20261226194829-5b45698b4fdb
+	github.com/idem-go/idem/adapters/idemamqp v0.0.0-20261226194015-dd3a3281ebfc
+	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261226194015-dd3a3281ebfc
+	github.com/idem-go/idem/adapters/idemnats v0.0.0-20261226194015-dd3a3281ebfc
+	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261226194015-dd3a3281ebfc
+	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261226194015-dd3a3281ebfc
+	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261226194015-dd3a3281ebfc
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226194015-dd3a3281ebfc
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/mattn/go-isatty v0.0.24
 	github.com/nats-io/nats.go v1.55.0
