@@ -440,10 +440,17 @@ func (c *batchCalls[D]) log(ctx context.Context, level slog.Level, text string, 
 }
 
 // resultsOf returns what the error of a call means for each of its n messages, or reports that
-// only a split can tell.
+// only a split can tell. A call is excused if its context ended for no fault of one known message.
+//
+//	err                              one message         several messages    excused
+//	nil or Transient                 err                 err for each        the same
+//	BatchErrors                      its entry           an entry for each   failures become Transient
+//	BatchErrors of the wrong length  uses an attempt     Transient for each  the same
+//	any other error or outcome       err                 a split             failures become Transient
 func resultsOf(err error, n int, ended error) (results []error, split bool) {
 	each, isEach := err.(BatchErrors) //nolint:errorlint // a wrapper may add a failure of the whole batch
-	// Any message may have been the slow one, and after a cut none has had its time.
+	// A call of several messages that has timed out blames none of them, since any may have been the slow
+	// one. A call whose overtime was cut short blames no message either, since it had less than its Timeout.
 	excused := ended != nil && n > 1 || errors.Is(ended, overtime.ErrCut)
 	switch {
 	case isEach && len(each) != n:

@@ -112,7 +112,13 @@ func (t *task[D]) situation() situation {
 	}
 }
 
-// isPinned reports whether the message is retried in memory for as long as it takes.
+// isPinned reports whether the message is retried in memory for as long as it takes. The first row that
+// applies decides:
+//
+//	the broker                          the message                   pinned
+//	counts deliveries, or dead-letters  meets an outage               yes
+//	dead-letters by itself              has failed by its own fault   in a group, unless it asks for Requeue
+//	any                                 any                           in a group, or in its last delivery
 func (t *task[D]) isPinned() bool {
 	deadLetters, _ := brokerDeadLetters(t.d)
 	switch {

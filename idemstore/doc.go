@@ -1,31 +1,24 @@
 // Package idemstore makes sure that a piece of work is done once, however often the replicas of
-// a service are asked to do it. All replicas share a [Store]: see the packages pgstore,
-// redisstore and sqlstore.
+// a service are asked to do it. Before the work, a replica writes a claim of the work's [ID] into a
+// [Store] that all replicas share: see the packages pgstore, sqlstore, dynamostore and redisstore.
+// A [Runner] writes the claim and calls the work. With InTx of a store, both commit in one transaction.
 //
-// # Messages
+// [Inbox] wraps the handler of an [idem.Receiver]:
 //
-// If the handler writes to a database, wrap it in [Inbox], or call [Do] from a loop of your own:
-// the message's id is committed with the work. Otherwise use [NewGuard], like the guard in memory
-// of package idem. [MessageID] and [GuardID] return the ID under which the store has a message.
+//	runner := store.InTx(pgx.TxOptions{})
+//	receiver.Handle = idemstore.Inbox(runner, "billing", bill)
 //
-// # Any work
+// [Do] is the same for a consumer loop of your own:
 //
-// A piece of work has an [ID]. Before a replica does the work, it writes a claim of that ID
-// into the store. Only one replica succeeds. Later the claim says that the work is done, and has
-// the result for the next one that asks. A [Runner] does all this around a function of yours:
+//	ran, err := idemstore.Do(ctx, runner, "billing", idem.IDAt(messageID, "orders"), bill)
 //
-//	payments := &idemstore.ClaimFirst{Store: store, KeepFingerprint: true}
-//	claim := idemstore.Claim{ID: idemstore.NewID("payment", customer, order), Fingerprint: idemstore.NewFingerprint(1, amount)}
-//	before, err := payments.Run(ctx, claim, 24*time.Hour, func(ctx context.Context) ([]byte, error) {
-//		return provider.Charge(ctx, order, idemstore.IDFrom(ctx)) // the receipt
-//	})
-//	switch {
-//	case err != nil: // Runner lists the errors. ErrRunning: it is being done elsewhere
-//	case before != nil: // it was done before; before.Result is the receipt
-//	default: // it was done now
-//	}
+// [Once] is for RPC methods, webhooks and cron jobs, and returns the stored result to later calls:
 //
-// [Once] is the same with a typed result. Package idemhttp does it for HTTP endpoints.
+//	claim := idemstore.Claim{ID: idemstore.NewID("refund", customer, requestID)}
+//	refund, err := idemstore.Once(ctx, runner, claim, 7*24*time.Hour, createRefund)
+//
+// Package idemhttp does the same for HTTP endpoints. For messages whose handler has no database, use
+// [NewGuard]. [MessageID] and [GuardID] return the ID under which the store has a message.
 //
 // # Which Runner
 //

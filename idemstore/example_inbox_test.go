@@ -34,6 +34,20 @@ func ExampleInbox() {
 	// skipped
 }
 
+func ExampleDo() {
+	runner := &idemstore.ClaimFirst{Store: idemstore.NewMemory()} // in a service: InTx of a SQL store
+	for _, id := range []string{"m1", "m1", "m2"} {
+		ran, err := idemstore.Do(context.Background(), runner, "billing", idem.IDAt(id, "orders"), func(context.Context) error {
+			return nil // write through this context, which has the transaction
+		})
+		fmt.Println(id, ran, err) // ack the message if err is nil
+	}
+	// Output:
+	// m1 true <nil>
+	// m1 false <nil>
+	// m2 true <nil>
+}
+
 func ExampleOnce() {
 	type Refund struct{ Number, Cents int }
 	ctx, runner := context.Background(), &idemstore.ClaimFirst{Store: idemstore.NewMemory(), KeepFingerprint: true}

@@ -27,7 +27,20 @@ var errBreakerOpen = errors.New("idemstore: the store has failed a moment ago")
 func (g *Guard) StoreDown() bool { return g.writes.Err() != nil }
 
 // write makes a call that writes the claim of id, unless the breaker rejects it. slow is nil except
-// for a completion.
+// for a completion. The first state that applies decides:
+//
+//	state                                     what write does
+//	the background call has succeeded         it records that success
+//	the background call runs, and is trusted  it waits for that call, and looks the claim up meanwhile
+//	the breaker is open                       it returns errBreakerOpen, and makes no call
+//	any other                                 it makes the call, and repeats a failed one once
+//
+// The result then decides what the breaker learns:
+//
+//	result                                          breaker    the background call is trusted
+//	success                                         closes     no
+//	a completion still runs, and the lookup worked  unchanged  yes, unless the store was down
+//	any other error                                 opens      no
 func (g *Guard) write(ctx context.Context, id ID, slow *slowCall, call storeCall) (err error) {
 	defer func() {
 		if err != nil {
@@ -38,7 +51,8 @@ func (g *Guard) write(ctx context.Context, id ID, slow *slowCall, call storeCall
 	wasDown := slow != nil && g.StoreDown()
 	switch {
 	case slow.hasSucceeded():
-	case slow != nil && slow.trusted && !wasDown: // a call beside it would only take a connection
+	case slow != nil && slow.trusted && !wasDown:
+		// The store is slow but responds, so a second completion would be no faster, and would use another connection.
 		if onlySlow, err = g.repeatWrite(ctx, id, slow, call, errStillRunning); err != nil && !onlySlow {
 			err = callDetached(ctx, g.callTimeout, call)
 		}

@@ -35,7 +35,8 @@ func limitOf(ctx context.Context) context.Context {
 
 // Add returns ctx with its deadline, if it has one, later by waited.
 //
-// Past its deadline, ctx can signal nothing more. So the overtime ends when cut returns true.
+// Once ctx has passed its own deadline, it can no longer report a stop or a lost delivery. So Add polls
+// cut from then on, and ends the returned context when cut returns true.
 func Add(ctx context.Context, waited time.Duration, cut func() bool) (context.Context, context.CancelFunc) {
 	deadline, ok := ctx.Deadline()
 	if !ok || waited < least {
