@@ -65,6 +65,11 @@ func WithWindow(d time.Duration) Option {
 // WithMaxTracked sets how many completed messages are remembered at most, and how many claims
 // can be in flight: n of each. The guard makes room by dropping the older half of them, with a warning.
 // So count on the newest 40 % of n. The default is 100,000. It must be at least 2.
+//
+// A destination takes no memory for each id. That holds for the first dozen destinations that a
+// guard sees, and usually for several dozen. Later destinations, such as reply queues, are stored
+// with each id, in up to 80 bytes. An idle guard frees no memory, since only its calls drop old
+// ids.
 func WithMaxTracked(n int) Option {
 	return optionFunc(func(c *config) error {
 		if n < 2 {

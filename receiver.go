@@ -65,6 +65,8 @@ type Receiver[D Delivery] struct {
 	// is nil, the delivery's own Group method is used, if it has one. A panic is a failure
 	// of that message.
 	//
+	// A duplicate that the guard misses also waits for its turn in its group.
+	//
 	// If Handle requeues the delivery itself, or the ack deadline is missed, the group waits up to
 	// 35 seconds for the redelivery, and then continues with a warning. The outcome [Postpone] takes
 	// a message out of the order. When a group moves to another consumer, as in a rebalance, the

@@ -100,6 +100,11 @@ func (e BatchErrors) Unwrap() []error {
 // also to one that a wrapper of Handle has set. A message that has waited that long for one is retried later.
 //
 // Invalid arguments make each run return a Transient error that wraps [ErrInvalidOption].
+//
+// If new messages fail as well as retries, and no call succeeds, calls pause for up to a second. If
+// only some messages fail, such as those of one tenant, the others go on. But the healthy messages
+// of a failed batch wait for one or more backoffs, and may need a call each, which can use up an
+// API's quota. To avoid that, return Transient for just the affected messages, in BatchErrors.
 func Batch[D Delivery](handle func(context.Context, []D) error, opts BatchOptions) func(context.Context, D) error {
 	if err := opts.validate(handle != nil); err != nil {
 		return func(context.Context, D) error { return Transient(err) } // which makes no dead letters

@@ -120,6 +120,9 @@ var ErrDuplicate = WithOutcome(outcome.ErrDuplicate, Ack)
 // MaxAttempts nor towards a rejection for age. An outcome of [WithOutcome] still decides.
 //
 // The result unwraps to err, and may be wrapped further. Transient(nil) is nil.
+//
+// Transient failures double the default backoff as other failures do, so they also lengthen the
+// message's later backoffs.
 func Transient(err error) error {
 	if err == nil {
 		return nil
@@ -163,6 +166,9 @@ func NewAutoAck[M any](msg M, id func(M) Identity) *AutoAck[M] {
 
 // FromChannel returns the function with which [Receiver.Consume] reads a channel. When the
 // channel is closed, Consume finishes what it has, and returns.
+//
+// [Status.Consuming] doesn't reflect the connection of the channel's source, unless you report that
+// connection's state through [Receiver.NewLink].
 func FromChannel[M any](messages <-chan M, id func(M) Identity) func(context.Context) (*AutoAck[M], error) {
 	return func(ctx context.Context) (*AutoAck[M], error) {
 		select {

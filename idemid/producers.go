@@ -14,6 +14,13 @@ import (
 //
 // Debezium's CloudEvents converter gives many rows one id. That logs a warning, and docs/ids.md has
 // a Func for such events.
+//
+// The converter takes its id from the position in the database's log, which the rows of a snapshot
+// or of one statement can share. With the Func of docs/ids.md, a change that is sent again keeps
+// its id. A snapshot that starts over has a new position, so its rows are handled again. Tombstones
+// and the rows of an incremental snapshot have no position, and get the adapter's default id.
+// MySQL's binlog_transaction_compression gives a whole transaction one position, so if that
+// transaction makes the same change twice, the second change is lost.
 func CloudEvents(m Message) (string, error) { return named("CloudEvents", cloudEvent, m) }
 
 // cloudEventPrefixes are those of the bindings for Kafka, for NATS and HTTP, and for AMQP.

@@ -29,6 +29,9 @@ var doState = inboxState{retries: freeRetries{needsID: true}}
 //
 // While a duplicate is being handled elsewhere, Do waits, and holds no connection. If ctx ends
 // meanwhile, the error is transient. Give ctx a deadline, since nothing else limits fn.
+//
+// Inside the handler of an Inbox, Do returns an error for that inbox's own consumer name and
+// message.
 func Do(ctx context.Context, runner Runner, consumer string, id idem.Identity, fn func(context.Context) error, opts ...InboxOption) (ran bool, err error) {
 	in := newInbox(runner, consumer, &doState, opts)
 	if err := cmp.Or(in.validate(fn != nil), in.validateForDo()); err != nil {

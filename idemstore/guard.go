@@ -85,6 +85,14 @@ func init() {
 // If the store's writes can take as long as a second, give its pool a connection for each handler that
 // runs at once. In a smaller pool, slow completions wait for one another, and a claim can expire before
 // its completion is written. A duplicate may then run, even with [FailClosed].
+//
+// The guard treats the whole store as down if no connection is free for a second, or if the write
+// of one claim times out twice. So keep the handlers off the store's pool, and don't lock rows of
+// idem_claims in long transactions. A slow completion is no failure while the store responds to
+// reads. A store that is full or read-only is still read, so its completed messages are skipped.
+//
+// If a handler fails, [idem.Do] releases the claim. An [idem.Receiver] keeps the claim during the
+// backoff, and takes a new one just before the retry.
 func NewGuard(s Store, name string, opts ...Option) (*Guard, error) {
 	calls := make(semaphore.Semaphore, maxBackgroundCalls)
 	g := &Guard{

@@ -56,6 +56,10 @@ func MessageID(consumer string, id idem.Identity) ID {
 //
 // The consumer's name is part of each claim, so keep it. Claims and window are those of the
 // store's First: a service can switch between the two.
+//
+// All of handle runs in one transaction. So temporary tables that end with a transaction last until
+// handle has returned, and PostgreSQL's now() is the time at which the transaction began. The
+// writes of a savepoint are visible to all of handle until that savepoint is rolled back.
 func Inbox[D idem.Delivery](runner Runner, consumer string, handle func(context.Context, D) error, opts ...InboxOption) func(context.Context, D) error {
 	in := newInbox(runner, consumer, new(inboxState), opts)
 	if err := cmp.Or(in.validate(handle != nil), in.validateForInbox(reflect.TypeFor[D]())); err != nil {

@@ -27,6 +27,16 @@ import (
 //
 // The context of handle has the values of one of the batch's messages, so take no tenant from it:
 // make a BatchInbox for each tenant. [IDFrom] is empty.
+//
+// Wrap the database's errors with %w. A pgx.Batch repeats one statement's error for the later
+// statements, and BatchInbox has to recognize these errors as the same.
+//
+// With InTx of sqlstore on MySQL or SQLite, return at the first failed statement. After a deadlock,
+// each later statement commits alone, and its message then runs again.
+//
+// A batch also waits for the transaction of a crashed host. On MySQL, set wait_timeout to end such
+// transactions, and set innodb_lock_wait_timeout below [idem.Receiver.Timeout]. Until that lock
+// timeout, a batch that has given up keeps a server connection and blocks its other messages.
 func BatchInbox[D idem.Delivery](runner Runner, consumer string, handle func(context.Context, []D) error,
 	batch idem.BatchOptions, opts ...InboxOption,
 ) func(context.Context, D) error {

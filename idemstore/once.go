@@ -32,6 +32,14 @@ var ErrNoResult = errors.New("idemstore: the work is done, but its result is not
 // Some results harm only the later calls, so the first logs a warning to [slog.Default], once for each
 // type. One with an interface field can't be decoded. One with unexported fields, or with an integer
 // above 2^53 in an interface, is replayed as another value.
+//
+// Choose a keep that outlasts the caller's retries, which take three days for Stripe's webhooks. If
+// T changes, it must still decode the stored results.
+//
+// If ctx ends, pgstore cancels fn, while sqlstore lets fn finish and commit.
+//
+// Inside the handler of an [Inbox], pass a [ClaimFirst]. With InTx of pgstore, the claim is rolled
+// back with the handler, so each retry calls fn again. InTx of sqlstore returns an error there.
 func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration, fn func(context.Context) (T, error)) (T, error) {
 	var zero T
 	switch {

@@ -39,6 +39,12 @@ var ErrQuarantined = errors.New("idemstore: the message is quarantined: its proc
 // added to the deadline of [idem.Receiver.Timeout]. Suspects that fail without killing the process
 // keep their marks, and get a fifth of the time for their retries. They get more while other suspects
 // recover, since each recovery lets them run early.
+//
+// After a crash during a batch, all its redelivered messages are suspects, and each runs as a batch
+// of one. A suspect that is rejected after MaxAttempts keeps its mark for a day.
+//
+// Quarantine makes up to 64 calls of the store at once, and takes a call that lasts over two
+// seconds for an outage. So give the store a pool that the handlers don't use.
 func Quarantine[D idem.Delivery](store Store, consumer string, handle func(context.Context, D) error, opts ...QuarantineOption) func(context.Context, D) error {
 	q := &quarantine[D]{consumer: consumer, handle: handle}
 	q.options = quarantineOptions{lease: defaultQuarantineLease, maxRun: defaultQuarantineMaxRun, lock: new(QuarantineLock)}

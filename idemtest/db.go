@@ -17,6 +17,9 @@ import (
 //
 // A Run inside the work of another one is part of that transaction, as with pgstore. sqlstore
 // refuses it. Any number of goroutines may use a DB, also under testing/synctest.
+//
+// A DB runs no SQL and has no locks or constraints. pgstore.DB and sqlstore.DB don't know its
+// transactions, so test your SQL on a real server.
 type DB struct {
 	claims idemstore.Memory
 

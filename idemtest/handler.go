@@ -37,6 +37,9 @@ func NewDelivery[M any](id string, msg M) *idem.AutoAck[M] {
 // them meanwhile. To check a batch's handler, pass a function that calls it with a batch of one.
 //
 // Each call uses a new consumer name, so the same message can be checked again on one database.
+//
+// If the handler makes several writes, add up their numbers so that they can't cancel out, or call
+// TestHandler for each write.
 func TestHandler[D idem.Delivery](t testing.TB, runner idemstore.Runner, handle func(context.Context, D) error, d D, count func() int) {
 	t.Helper()
 	if runner == nil || handle == nil || count == nil {
