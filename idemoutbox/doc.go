@@ -6,6 +6,10 @@
 // The packages pgstore and sqlstore have the tables (NewOutbox), and each broker's adapter
 // has a [Publisher] (NewPublisher).
 //
+// This query shows the failing and the parked messages:
+//
+//	SELECT seq, topic, msg_key, state, attempts, last_error FROM idem_outbox WHERE state <> 'pending';
+//
 // In place of a relay, Debezium's outbox router can read the table, with route.by.field=topic,
 // table.field.event.key=msg_key and table.field.event.payload=body. The service then deletes the
 // rows itself. No test covers that setup.

@@ -25,6 +25,7 @@ type options struct {
 //
 // No message fails for a tracing header. If Enqueue or the broker refuses a message, it is tried
 // without baggage, then also without tracestate, and at last without traceparent. That is logged.
+// Don't give a header of your own one of these names.
 func WithHeaders(from func(ctx context.Context) map[string]string) Option {
 	return func(o *options) {
 		if from != nil {

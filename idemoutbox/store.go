@@ -59,11 +59,15 @@ func (e *LockedError) Error() string {
 
 // Admin is an outbox as its operator sees it. Any process may call these methods.
 type Admin interface {
-	// Stats counts the messages that have not been published.
+	// Stats counts the messages that have not been published. It reads the whole backlog, so
+	// don't call it for each request.
 	Stats(ctx context.Context) (Stats, error)
 	// Parked lists at most limit parked messages whose Seq is above after, oldest first.
 	Parked(ctx context.Context, after int64, limit int) ([]Record, error)
 	// Retry hands parked messages back to the relay. It returns how many of seqs were parked.
+	//
+	// Before a retry you may correct the row's topic, headers or body with SQL. Select the row by
+	// seq, since MySQL would otherwise lock other rows too.
 	Retry(ctx context.Context, seqs ...int64) (int64, error)
 	// Discard deletes parked messages for good, so that their keys go on without them. It
 	// returns how many of seqs were parked.
