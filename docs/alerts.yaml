@@ -95,7 +95,7 @@ groups:
         expr: sum by (job, http_route, idem_reason) (idem:results:recent{idem_reason=~"store-down|outcome-unknown|interrupted"}) > 0
         annotations:
           summary: Requests to {{ $labels.http_route }} got the response "{{ $labels.idem_reason }}".
-          action: Look at the database. After "interrupted", find out whether the work was done before you let the key run again (docs/http-operations.md).
+          action: Look at the database. After "interrupted", find out whether the work was done before you let the key run again (docs/http.md#letting-a-request-run-again).
 
       # Every replica reads the same outbox from the database.
       - alert: IdemOutboxDelayed

@@ -24,7 +24,8 @@
 //
 // A status of 2xx or 3xx commits the work. After any other status, or a panic, the runner
 // rolls the work back as far as it can, and a retry runs again. The client gets no response
-// before that.
+// before that. A write that must survive the rollback needs a second pool: on the same pool,
+// it deadlocks once requests hold all connections.
 //
 // # Unusual responses
 //
@@ -46,7 +47,14 @@
 // chunked body that was read looks like an empty one, so that case only logs a warning.
 // Decompression works; other middleware that shortens the body must update ContentLength.
 //
+// Requests are compared without their host, headers and multipart boundary. Decompress a body
+// before idemhttp gets it, since gzip may add a timestamp. The body is held in memory while the
+// request runs, also if the request has no key.
+//
 // # Differences from the IETF draft
+//
+// The statuses follow https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/,
+// with these differences:
 //
 //   - Keys without quotes are accepted, since most clients send those. abc, "abc" and "abc";v=1 are
 //     one key.

@@ -73,6 +73,8 @@ type Policy struct {
 	// [Problem], the status of a handler that failed, "error" or "panic". The reason "error" means
 	// that the handler left an error for gin or echo to render. The event's ID is the key: log it,
 	// but don't make it a label.
+	//
+	// The result is handled, skipped for a duplicate, returned if the client should retry, or rejected.
 	Observe func(context.Context, idem.Event)
 
 	// Logger gets the warnings and failures that somebody should look at. Default slog.Default().
