@@ -82,7 +82,7 @@ func (s *Sweeper) sweep(rounds int) {
 		case lag < 0:
 			s.lag.Store(0)
 		case lag > warnLag && s.warnings.Allow(warnInterval):
-			s.Warn(ctx, fmt.Errorf("new ones come faster, by %d so far; see docs/sizing.md", lag))
+			s.Warn(ctx, fmt.Errorf("new ones come faster, by %d so far; see docs/operations.md#sizing", lag))
 		}
 	}
 }
