@@ -46,8 +46,12 @@ func main() {
 
 // refresh measures one section. If that fails, the page keeps the figures that it has.
 func refresh(name string, short bool) error {
+	page, err := os.ReadFile(pagePath)
+	if err != nil {
+		return err
+	}
 	s := &section{short: short}
-	text, err := s.render(name)
+	text, err := s.render(name, string(page))
 	if err != nil {
 		return err
 	}
@@ -55,8 +59,8 @@ func refresh(name string, short bool) error {
 	if short {
 		return nil
 	}
-	page, err := os.ReadFile(pagePath)
-	if err != nil {
+	// The page may have been edited while the benchmarks ran.
+	if page, err = os.ReadFile(pagePath); err != nil {
 		return err
 	}
 	updated, err := replaceSection(string(page), name, text)

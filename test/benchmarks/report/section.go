@@ -12,7 +12,6 @@ import (
 	"strconv"
 	"strings"
 	"text/template"
-	"time"
 )
 
 //go:embed sections/*.tmpl
@@ -20,10 +19,9 @@ var templates embed.FS
 
 // section collects what a template has run and drawn.
 type section struct {
-	short    bool
-	commands []string
-	cpu      string
-	chart    string
+	short bool
+	cpu   string
+	chart string
 }
 
 func (s *section) parse(name string) (*template.Template, error) {
@@ -35,8 +33,9 @@ func (s *section) parse(name string) (*template.Template, error) {
 	}).ParseFS(templates, "sections/"+name+".tmpl")
 }
 
-// render returns the tables of a section, followed by its commands and the hardware.
-func (s *section) render(name string) (string, error) {
+// render returns the tables of a section, followed by its command. It adds the hardware, unless
+// the introduction of the page names the same.
+func (s *section) render(name, page string) (string, error) {
 	t, err := s.parse(name)
 	if err != nil {
 		return "", err
@@ -45,9 +44,13 @@ func (s *section) render(name string) (string, error) {
 	if err := t.Execute(&tables, nil); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("%s\n\n`make bench SECTIONS=%s` on %d cores of %s, %s/%s, %s, %s:\n\n```sh\n%s\n```\n",
-		strings.TrimSpace(tables.String()), name, runtime.GOMAXPROCS(0), cmp.Or(s.cpu, "an unknown processor"),
-		runtime.GOOS, runtime.GOARCH, runtime.Version(), time.Now().Format(time.DateOnly), strings.Join(s.commands, "\n")), nil
+	command := "`make bench SECTIONS=" + name + "`"
+	machine := fmt.Sprintf("%d cores of %s, %s/%s, %s", runtime.GOMAXPROCS(0), cmp.Or(s.cpu, "an unknown processor"),
+		runtime.GOOS, runtime.GOARCH, runtime.Version())
+	if intro, _, _ := strings.Cut(page, "<!-- bench:"); !strings.Contains(intro, machine) {
+		command += " on " + machine
+	}
+	return strings.TrimSpace(tables.String()) + "\n\n" + command + "\n", nil
 }
 
 // run runs the benchmarks of a package that match a pattern.
@@ -56,7 +59,6 @@ func (s *section) run(pkg, pattern, flags string) (*results, error) {
 		flags = "-short -benchtime 2x"
 	}
 	command := fmt.Sprintf("go test %s -run '^$' -bench '%s' %s", pkg, pattern, flags)
-	s.commands = append(s.commands, command)
 	log.Print(command)
 
 	cmd := exec.Command("go", slices.Concat([]string{"test", pkg, "-run", "^$", "-bench", pattern}, strings.Fields(flags))...)
