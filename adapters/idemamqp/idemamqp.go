@@ -23,6 +23,12 @@
 // which is 15 seconds with amqp.Dial. With [WithDeclare], Run inspects an idle queue every 5
 // seconds, and reports a queue without a leader within 20 seconds. Without that option, or if the
 // leader is the only node left, a quorum queue that has lost its majority looks idle.
+//
+// # Alarms and dead nodes
+//
+// A memory or disk alarm blocks publishing, which can delay dead letters or write some twice. If a node
+// of a cluster dies while Run is stopping on it, a quorum queue can keep the prefetched messages until
+// that node is back.
 package idemamqp
 
 import (
@@ -56,6 +62,9 @@ type Receiver = idem.Receiver[*Delivery]
 // dial must return a new connection each time, with a nil amqp.Config.Recovery. Don't publish on
 // that connection: during a memory or disk alarm, RabbitMQ blocks connections that publish, and
 // their acks too.
+//
+// After a lost connection the broker redelivers the unacked messages. If the outage was longer than the
+// guard's window, the handled ones among them run again.
 func Run(ctx context.Context, dial func() (*amqp.Connection, error), queue string, receiver *Receiver, workers int, opts ...Option) error {
 	if dial == nil || queue == "" || receiver == nil {
 		return fmt.Errorf("%w: idemamqp.Run: needs dial, the name of a queue, which is %q, and a receiver", idem.ErrInvalidOption, queue)

@@ -31,6 +31,9 @@ const NoDeliveryLimit = -1
 // several consumers can change the order. It doesn't grow with Receiver.Group or
 // [WithBrokerDeadLetters], on a queue with a single active consumer, or while the failures are
 // transient.
+//
+// When failing messages fill the prefetch, nothing else arrives. With a prefetch of 160 and MaxAttempts
+// of 5, that takes 100 poison messages a second. With MaxAttempts of 30, it takes 15 a minute.
 func WithPrefetch(n int) Option { return func(c *config) { c.prefetch, c.fixedPrefetch = n, true } }
 
 // WithID sets the function that returns the id of a message. The default is its MessageId.

@@ -21,6 +21,10 @@ var ErrUnroutable = errors.New("there is no queue")
 const publishBatch = 1000
 
 // Publisher is an [idemoutbox.Publisher] for one exchange. It is safe for concurrent use.
+//
+// It sends persistent messages, and waits for their confirms. If one of several bound queues is full,
+// RabbitMQ refuses the message, but the other queues keep it. Each retry then adds a duplicate to those
+// queues.
 type Publisher struct {
 	sender   *sender
 	exchange string
