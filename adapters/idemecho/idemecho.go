@@ -30,6 +30,8 @@ import (
 //
 // Under KeepFailed, write the status of a failure. A returned error isn't stored, so its key ends
 // as "interrupted". The handler's c is a wrapper, which Router.Find doesn't accept.
+//
+// Responses are buffered, except for GET: Flush sends nothing, and Hijack fails.
 func Middleware(e *idemhttp.Endpoint) echo.MiddlewareFunc {
 	if e == nil {
 		panic("idemecho: the endpoint is nil")
