@@ -54,6 +54,8 @@ import (
 // The handler may pass c or c.Request.Context() to idem's functions, such as pgstore.DB.
 //
 // A chain can't run twice. If the Runner repeats the work, it is rolled back with 503.
+//
+// Responses are buffered, except for GET: Flush sends nothing, and Hijack fails.
 func Middleware(e *idemhttp.Endpoint) gin.HandlerFunc {
 	if e == nil {
 		panic("idemgin: the endpoint is nil")
