@@ -30,6 +30,22 @@ import (
 
 // Plugin puts GORM's statements into the transaction that their context belongs to. Pass it to Use
 // right after [gorm.Open], before you derive other handles. It doesn't work with dbresolver.
+//
+// Use fails if dbresolver is there already, or if the ConnPool is a wrapper instead of a *sql.DB. If
+// dbresolver is added later, each run fails. The plugin serves Inbox, BatchInbox, Do, Once and
+// idemhttp, and leaves the handles of other databases alone. Beside those of the README, it has these
+// limits:
+//   - If InSQLTx has no isolation level, a nested transaction may ask for read committed at most, also
+//     on MySQL. SQLite is always serializable.
+//   - A nested transaction isn't read-only if it asks to be. If it commits, its locks and its SET LOCAL
+//     last until the handler returns.
+//   - On PostgreSQL, a read or raw SQL that fails outside a nested transaction fails the run. With
+//     SkipDefaultTransaction, so does a write.
+//   - A goroutine that outlives its handler uses the pool once the transaction is committed. Before
+//     that, and after a rollback, its statements fail and a warning is logged.
+//   - PrepareStmt has no effect in a handler.
+//   - The plugin replaces GORM's ConnPool, so don't assert that it is a *sql.DB, or in a handler a
+//     *sql.Tx. Call orm.DB or [sqlstore.TxFrom].
 type Plugin struct{}
 
 // Name implements [gorm.Plugin].
