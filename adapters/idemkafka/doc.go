@@ -40,4 +40,10 @@
 // after a successful one, a missing topic, and a group that it can't join. Status.Consuming is
 // false meanwhile, unless only some topics or partitions are affected. A client that is over its quota
 // gets a warning, and counts as consuming. An idle member sends 4 fetches a second to each broker.
+//
+// # Unsettled records
+//
+// A member's partitions share Receiver.MaxUnsettled equally. Only idem reads the commit's metadata, so
+// the settled records behind an unsettled one run again after an offset reset, or in a consumer without
+// idem.
 package idemkafka

@@ -22,6 +22,13 @@ import (
 //
 // clientOpts may change the isolation level and kgo.FetchMaxWait. Run replaces kgo.WithContext
 // and the callbacks for partitions.
+//
+// A new group begins with the oldest record, unless clientOpts have kgo.ConsumeStartOffset. A
+// partition's offset is committed when the group first fetches a record from it. By default, aborted
+// transactions are skipped, and an open one holds up its partition.
+//
+// Run returns an error if one of its topics is deleted. A new Run only warns of that topic, and
+// consumes the others.
 func Run(ctx context.Context, clientOpts []kgo.Opt, r *Receiver, workers int, opts ...Option) error {
 	if r == nil {
 		return fmt.Errorf("%w: idemkafka: Run with a nil Receiver", idem.ErrInvalidReceiver)
