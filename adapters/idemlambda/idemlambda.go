@@ -1,5 +1,19 @@
 // Package idemlambda handles the SQS events of an AWS Lambda function with an [idem.Receiver], which
 // skips duplicates. It was tested with Lambda's runtime loop against an emulation, and not on AWS.
+//
+// Ids are those of idemsqs, so a service can switch between the two packages.
+//
+// # Limits
+//
+//   - Lambda freezes the process between invocations. The default shared guard and ClaimFirst retry a
+//     failed completion in the background, which then stops, so a duplicate can run. An in-memory guard
+//     knows only what its own instance has handled. An inbox, in DynamoDB or in a SQL database, has
+//     neither problem.
+//   - On a FIFO queue, leave Receiver.Group unset, since it replaces the queue's groups.
+//   - If the store hangs, the invocation can time out, and then the whole batch comes again.
+//   - A crash leaves its claim in DynamoDB for 15 seconds, so the visibility timeout must be longer.
+//   - Quarantine keeps a message that kills the process from running, but only the redrive policy
+//     removes that message. Each time it comes, the rest of its batch waits for the running handlers.
 package idemlambda
 
 import (
