@@ -45,6 +45,9 @@
 //
 // The server doesn't respond to a request that it denies. So the error is a timeout, which names
 // the last subject that was denied on the connection.
+//
+// A pinned client that may not unpin makes the next client wait for PinnedTTL. A redrive needs to read
+// the consumed stream, and any stream that feeds it, to check that messages arrive.
 package idemnats
 
 import (

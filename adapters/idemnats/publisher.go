@@ -20,6 +20,9 @@ import (
 )
 
 // Publisher publishes the messages of an outbox to JetStream. It is an [idemoutbox.Publisher].
+//
+// Within its duplicate window, a stream drops a second message with the same ID, even on another
+// subject. The publisher can't tell that from a retry, so it only logs a warning.
 type Publisher struct {
 	js     jetstream.JetStream
 	hook   *adapter.Hook[nats.Msg] // a pointer keeps Publisher comparable
