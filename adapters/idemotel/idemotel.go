@@ -8,6 +8,25 @@
 //
 // They all use the global providers and the global propagator of package otel. The meter
 // and tracer providers may be set later.
+//
+// # Outboxes and HTTP endpoints
+//
+// For an outbox, call [WatchOutbox], set the relay's Observe to [ObserveRelay], and give the outbox
+// idemoutbox.WithHeaders(idemotel.TraceHeaders). To continue a publisher's trace, call
+// otel.SetTextMapPropagator(propagation.TraceContext{}) in both programs.
+//
+// For an HTTP endpoint, set Policy.Observe to [Observe], and use otelhttp for traces.
+//
+// # Attributes
+//
+// The README lists the metrics. In Prometheus, dots become underscores, counters end with _total, and
+// times end with _seconds.
+//   - [Observe] records by messaging.system and messaging.destination.name, or by http.route. In
+//     idem.results, idem.result is handled, skipped (a duplicate), retried, returned (requeued) or
+//     rejected, and idem.reason says why. A failed run has error.type.
+//   - [WatchReceiver] reports by idem.receiver.name, and [Watch] by idem.guard.name.
+//   - [WatchOutbox] reports by idem.outbox.name. All replicas read these gauges from the same database,
+//     so aggregate them by max. idem.outbox.results has idem.result.
 package idemotel
 
 import (
