@@ -1,6 +1,27 @@
 // Package idempubsub handles the messages of a Google Cloud Pub/Sub subscription with an
 // [idem.Receiver], which skips duplicates, and publishes the messages of an outbox. It is built on
 // cloud.google.com/go/pubsub/v2, and was tested on emulations, not on Google Cloud.
+//
+// # Limits
+//
+//   - Acks leave every 100 ms, and the client hides their errors. After a crash or a lost ack, the
+//     message comes again with all later ones of its key, so keep a guard or an inbox.
+//   - The default id is Pub/Sub's own, which differs between two publications of a message, also with
+//     exactly-once delivery.
+//   - Each stop or crash uses up one delivery of every fetched message, and now and then a stop uses
+//     two.
+//   - A topic without a subscription drops what it gets, so dead letters and events wait for one. A
+//     topic is checked once a minute. What is published in the minute after its last subscription is
+//     deleted is lost.
+//   - An outage shows in Status within 20 seconds. A key that stalls the others is logged within two
+//     minutes.
+//   - A message has at most 10 MB, and 100 attributes of 1,024 bytes. The relay parks a larger one.
+//
+// # The emulations
+//
+// pstest, the client's fake, has no limits, flow control or permissions, and hands out one message of a
+// key at a time. The tests also have a small server that hands out all of them at once, as Pub/Sub
+// does.
 package idempubsub
 
 import (
