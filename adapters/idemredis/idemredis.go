@@ -43,6 +43,13 @@ type Receiver = idem.Receiver[*Delivery]
 // The group must exist; see XGROUP CREATE. Run returns an error if its first read fails. It
 // goes on after any later failure, so that a restart of Redis doesn't end it. Meanwhile it warns,
 // and the Receiver's Status says that it is not consuming.
+//
+// Run claims any entry that is idle for 30 seconds, even if another program is still working on it.
+// Other programs in the group must not claim entries sooner. Receiver.Group keeps its order through a
+// clean restart.
+//
+// The default id of a message is its entry's id. If publishers reuse entry ids in a recreated stream,
+// new messages are skipped as duplicates.
 func Run(ctx context.Context, client redis.UniversalClient, stream, group string, r *Receiver, workers int, opts ...Option) error {
 	if client == nil || stream == "" || group == "" || r == nil {
 		return fmt.Errorf("%w: idemredis.Run: needs a client, a stream, which is %q, a group, which is %q, and a receiver",

@@ -66,6 +66,8 @@ func defaultID(d *Delivery) (string, error) {
 
 // WithOutboxID takes the id of a message from the field that a [Publisher] writes. An entry without
 // that field has its own id.
+//
+// Don't copy that field to several derived entries, since all but the first would be skipped.
 func WithOutboxID() Option {
 	outboxID := Field(idemoutbox.IDHeader)
 	return WithID(func(msg redis.XMessage) string { return cmp.Or(outboxID(msg), msg.ID) })
