@@ -30,6 +30,9 @@ import (
 //
 // If the process of such a call dies, its dead letters are hidden for 200 seconds. A call that
 // takes longer than that may end with [idemdlq.ErrRefused].
+//
+// An attribute carries a redriven message's first MessageId, so that its id stays the same. That
+// attribute doesn't fit beside more than 8 others, or at the size limit, and the id then changes.
 type DeadLetters struct {
 	client           *sqs.Client
 	fromURL, toURL   string

@@ -47,6 +47,9 @@ type Receiver = idem.Receiver[*Delivery]
 // It returns an error if its first request fails, after the client's own retries, and
 // if the queue is deleted. After any other failure it warns and goes on, and meanwhile
 // r.Status().Consuming is false.
+//
+// Run doesn't notice your own calls of the client, so settle a message through the delivery's methods.
+// With more than 50 workers, raise the SDK's MaxIdleConnsPerHost.
 func Run(ctx context.Context, client *sqs.Client, queueURL string, r *Receiver, workers int, opts ...Option) error {
 	switch {
 	case client == nil:

@@ -50,6 +50,8 @@ func WithIDFrom(read idemid.Func) Option {
 
 // WithOutboxID takes the id of a message from the attribute that a [Publisher] writes. A
 // message without it has its MessageId.
+//
+// Don't copy that attribute to several derived messages, since all but the first would be skipped.
 func WithOutboxID() Option {
 	return WithID(func(msg types.Message) string {
 		return cmp.Or(attribute(msg, idemoutbox.IDHeader), messageID(msg))
