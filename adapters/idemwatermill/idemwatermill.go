@@ -1,6 +1,21 @@
 // Package idemwatermill is a middleware for the router of github.com/ThreeDotsLabs/watermill.
 // It stops a handler from handling the same message twice, and tries failed messages again
 // with an [idem.Receiver].
+//
+// A message counts as handled just after the router has published the handler's outputs and acked it. A
+// duplicate is acked without outputs. If the handler fails, or its outputs can't be published, the
+// message backs off and runs again, and is nacked after Receiver.HoldTimeout.
+//
+// After MaxAttempts failures, a message goes to the poison queue, or is nacked if there is none. Add
+// PoisonQueue before this middleware, or dead letters count as handled. For a readiness probe, call
+// [Run] in place of the router's.
+//
+// # Limits
+//
+//   - Use Watermill's UUID as the id only if each message has its own, and keeps it when it is
+//     published again.
+//   - After InstantAck, the middleware has no effect.
+//   - Only the broker's delivery limit removes a message that kills the process.
 package idemwatermill
 
 import (
