@@ -3,6 +3,17 @@
 //
 // The table has the partition key "id", a string, and no sort key. Its TTL attribute is
 // "expiration". The package was tested on moto, an emulator, and not on AWS.
+//
+// # Limits
+//
+//   - Claims end by the replicas' clocks. A replica whose clock is over 10 seconds ahead can take over
+//     a live claim of the shared guard, and then the work runs twice. Under InTx only one of the two
+//     commits.
+//   - TTL deletes an item up to a few days after its claim has ended, so a stored response stays that
+//     long.
+//   - A new message takes two requests, and so does a duplicate. A stored response counts towards the
+//     size of its claim.
+//   - An inbox remembers a message for a week, unless it has [idemstore.WithInboxWindow].
 package dynamostore
 
 import (
@@ -55,6 +66,9 @@ func WithClock(c idem.Clock) Option {
 // Read with ConsistentRead, since a stale read fails its condition again. What a run has passed to
 // [Write] is discarded with it, but its other effects happen again. A condition that can never hold
 // is an error after n+1 runs.
+//
+// If the condition fails in the last run, the error wraps DynamoDB's TransactionCanceledException.
+// Under gin, a handler can't run twice for one request, so the client gets 503 in place of a rerun.
 func WithReruns(n int) Option { return func(s *Store) { s.reruns = n } }
 
 // New returns a store on the table with that name or ARN. It sends no request: see [Store.Check].
