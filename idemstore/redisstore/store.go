@@ -3,6 +3,8 @@
 //
 // Redis may forget claims when it is restarted or fails over. A duplicate that arrives after that
 // is handled again. An endpoint that charges somebody needs a database.
+//
+// On a cluster, the user needs the permission +asking, or claims fail while a slot migrates.
 package redisstore
 
 import (
