@@ -32,4 +32,10 @@
 //
 // With ":memory:", call db.SetMaxOpenConns(1). Each connection has a database of its own, and the
 // deletion of expired claims would open a second connection.
+//
+// # Frozen processes
+//
+// On PostgreSQL, the server ends a transaction that is idle for a minute, including those of the purge
+// and of migrations. MySQL has no timeout for a single transaction, so a frozen process keeps its
+// claims, and the locks of its purge or relay, until wait_timeout ends its connections.
 package sqlstore
