@@ -46,6 +46,10 @@ func WithWindow(d time.Duration) Option {
 // WithSchema names the schema that the table is in: on MySQL a database, on SQLite an attached one.
 // By default the connection decides: on PostgreSQL, by its search path. Then the tables also follow
 // a SET search_path or USE of the work, so name the schema if the work switches to a tenant's.
+//
+// A store without a schema deletes expired claims in the schema that a connection of the pool happens
+// to be in. If a [Begin] switches schemas with USE or SET search_path, the deletion can miss some
+// tenants, and with SET LOCAL it misses all of them. So make one store for each tenant.
 func WithSchema(name string) Option {
 	return func(s *Store) { s.schema = name }
 }
