@@ -409,6 +409,26 @@ func TestDoRunsAMessageUntilItSucceedsOnce(t *testing.T) {
 	}
 }
 
+// slowGuard calls meanwhile during each TryBegin.
+type slowGuard struct {
+	idem.IdempotencyGuard
+	meanwhile func()
+}
+
+func (g slowGuard) TryBegin(ctx context.Context, id idem.Identity) (idem.Claim, idem.State) {
+	defer g.meanwhile()
+	return g.IdempotencyGuard.TryBegin(ctx, id)
+}
+
+func TestDoReleasesItsClaimIfItsContextEndsDuringTryBegin(t *testing.T) {
+	g := newGuard(t)
+	ctx, cancel := context.WithCancel(context.Background())
+	ran, err := idem.Do(ctx, slowGuard{g, cancel}, idem.ID("a"), func(context.Context) error { return nil })
+	require.False(t, ran)
+	require.ErrorIs(t, err, context.Canceled)
+	begin(t, g, idem.ID("a"))
+}
+
 func TestDoStopsWaitingWhenItsContextEnds(t *testing.T) {
 	g := newGuard(t)
 	begin(t, g, idem.ID("a"))

@@ -55,6 +55,17 @@ func TestDrain(t *testing.T) {
 	}
 }
 
+func TestDrainWaitsForARetryThatIsDue(t *testing.T) {
+	simulate(t, func(t *testing.T, h *harness) {
+		h.enqueue("a1", "a2")
+		h.rows[0].Attempts = 1
+		h.holder, h.expiry = "another", time.Now().Add(3*time.Second) // so that the retry can't precede the stop
+		stop := h.start(Relay{Drain: time.Minute})
+		stop()
+		require.Equal(t, "a1 a2", h.after(0))
+	})
+}
+
 func TestDrainDoesNotWaitForLaterMessages(t *testing.T) {
 	simulate(t, func(t *testing.T, h *harness) {
 		h.enqueue("a1")

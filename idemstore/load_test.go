@@ -21,6 +21,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/breaker"
 )
 
 // The tests of this file run in simulated time: a sleep is a handler's work or a slow call.
@@ -311,5 +312,65 @@ func TestACompletionThatWasTakenForSlowIsRepeatedBeforeTheStoreCountsAsDown(t *t
 			require.False(t, g.StoreDown())
 		}
 		require.NoError(t, g.Close(t.Context()))
+	})
+}
+
+// hangingCompletion is a guard that has claimed "a", on a store whose completions hang.
+type hangingCompletion struct {
+	*idemstore.Guard
+	store *flaky
+	claim idem.Claim
+	calls atomic.Int32 // of the store, since it refuses claims
+}
+
+func newHangingCompletion(t *testing.T) *hangingCompletion {
+	h := &hangingCompletion{store: slowStore(time.Hour, "Complete")}
+	h.Guard, _ = idemstore.NewGuard(h.store, "billing", idemstore.WithLease(30*time.Second), idemstore.WithLogger(discard))
+	h.claim, _ = h.TryBegin(t.Context(), idem.ID("a"))
+	return h
+}
+
+// beginOutage makes the store refuse claims, and lets the guard notice.
+func (h *hangingCompletion) beginOutage(t *testing.T) {
+	hang := h.store.hook
+	h.store.on(func(ctx context.Context, method string, call func() error) error {
+		if h.calls.Add(1); method == "Claim" {
+			return errWork
+		}
+		return hang(ctx, method, call)
+	})
+	c, _ := h.TryBegin(t.Context(), idem.ID("b"))
+	h.Release(t.Context(), c)
+	require.True(t, h.StoreDown())
+}
+
+func TestASlowCompletionObeysTheBreakerInAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHangingCompletion(t)
+		h.Complete(t.Context(), h.claim) // which goes on in the background
+		h.beginOutage(t)
+		calls := h.calls.Load()
+		time.Sleep(breaker.ProbeInterval - time.Millisecond)
+		assert.Equal(t, calls, h.calls.Load(), "calls before the next probe")
+		h.store.on(nil)
+		require.NoError(t, h.Close(t.Context()))
+		time.Sleep(time.Minute) // for the call that hangs
+	})
+}
+
+func TestACompletionThatHangsSinceAnOutageIsRepeatedWhenTheStoreIsBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHangingCompletion(t)
+		h.beginOutage(t)
+		time.Sleep(breaker.ProbeInterval)
+		go h.Complete(t.Context(), h.claim)
+		time.Sleep(750 * time.Millisecond) // its first call has timed out, and its second hangs
+		h.store.on(nil)
+		c, _ := h.TryBegin(t.Context(), idem.ID("c"))
+		h.Release(t.Context(), c)
+		require.False(t, h.StoreDown())
+		require.NoError(t, h.Close(t.Context()))
+		assert.Less(t, sinceStart(), 3*time.Second, "the call that hangs has 10 seconds")
+		time.Sleep(time.Minute)
 	})
 }

@@ -71,6 +71,17 @@ func TestADeletedEntryKeepsNoOtherAway(t *testing.T) {
 	require.Len(t, logs.Lines("ERROR", a.msg.ID), 1)
 }
 
+func TestExtendResetsTheIdleTime(t *testing.T) {
+	s := newScene(t)
+	s.publish("a")
+	d := s.next(s.source(long), "a")
+	require.NoError(t, d.setIdle(t.Context(), long/2))
+	d.keepUntil(time.Now().Add(long / 2))
+	require.GreaterOrEqual(t, s.pending()[0].Idle, long/2)
+	d.Extend(t.Context())
+	require.Less(t, s.pending()[0].Idle, long/4)
+}
+
 func TestExtendNoticesThatAnEntryIsLost(t *testing.T) {
 	for name, lose := range map[string]func(s *scene, d *Delivery){
 		"claimed": func(s *scene, _ *Delivery) { s.claimElsewhere() },

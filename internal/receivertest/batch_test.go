@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -545,4 +546,20 @@ func TestBatchesDoNotPauseWhileSomeMessagesSucceed(t *testing.T) {
 			require.Less(t, time.Since(began), time.Second, success)
 		})
 	}
+}
+
+func TestBatchesPauseInAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		end, refused := time.Now().Add(5*time.Second), new(atomic.Int32)
+		s := newBatchScene(500, BatchOptions{Size: 10, Concurrency: 1}, func(context.Context, []string) error {
+			if time.Now().After(end) {
+				return nil
+			}
+			refused.Add(1)
+			return Transient(errors.New("the API is down"))
+		})
+		s.consume(t.Context(), t, 500)
+		require.Less(t, int(refused.Load()), 40, "new messages and retries soon have one or two calls a second each")
+		require.Len(t, s.settledAs(Ack), 500)
+	})
 }

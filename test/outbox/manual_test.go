@@ -206,11 +206,8 @@ func TestTheManualsWiring(t *testing.T) {
 	require.Equal(t, []string{"news"}, billed.receive(1), "the relay publishes while all workers are busy")
 
 	stop()
-	stopped := time.Now()
 	require.NoError(t, blocker.Rollback(ctx))
 	require.NoError(t, service.Wait())
-	if time.Since(stopped) < 5*time.Second { // else this machine is too slow for the relay's Drain
-		require.Len(t, billedOrders(t, pool), good+workers)
-		require.Zero(t, count(t, pool, "SELECT count(*) FROM idem_outbox"), "the events of the last handlers are published")
-	}
+	require.Len(t, billedOrders(t, pool), good+workers)
+	require.Zero(t, count(t, pool, "SELECT count(*) FROM idem_outbox"), "the events of the last handlers are published")
 }

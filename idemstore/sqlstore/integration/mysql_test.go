@@ -200,6 +200,11 @@ func TestTableBehindAView(t *testing.T) {
 	a.first("k", a.pay)
 	a.again("k", "paid")
 	assert.NoError(t, a.Migrate(t.Context()))
+	require.NoError(t, a.Complete(t.Context(), claimOf("expired"), nil, time.Nanosecond))
+	testkit.Eventually(t, "the expired claim is deleted", func() bool {
+		_, err := a.sweep(t.Context())
+		return assert.NoError(t, err) && a.count("billing_claims") == 1
+	})
 }
 
 func TestKeepCountsFromTheEndOfLongWork(t *testing.T) {
