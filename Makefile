@@ -92,6 +92,13 @@ narrow: ## test the root module on 386 if the kernel can, build it for arm
 		else GOARCH=386 go test -count=1 . ./internal/... ./idemstore ./idemhttp; fi; }
 	GOARCH=arm go vet ./...
 
+# The go command fetches this toolchain from the module proxy. go.work asks for a newer one.
+OLDEST_GO := go1.24.13
+
+.PHONY: test-oldest-go
+test-oldest-go: ## build and test the root module with the oldest Go that it supports, with -short
+	GOWORK=off GOTOOLCHAIN=$(OLDEST_GO) go test -count=1 -vet=off -short $(TESTFLAGS) $(or $(PACKAGES),./...)
+
 # A workspace tests one set of versions that nobody imports.
 .PHONY: alone
 alone: ## build every module without the workspace, with the versions of its own go.mod
