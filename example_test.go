@@ -128,7 +128,7 @@ type Payment struct{ ID, Account string }
 
 var (
 	errProviderDown = errors.New("the provider is down")
-	errDeclined     = errors.New("the card was declined")
+	errMalformed    = errors.New("the order is malformed")
 )
 
 // The first charge meets an outage and is retried, while the account's other payments wait.
@@ -164,7 +164,7 @@ func ExampleReceiver() {
 			switch err := charge(ctx, d.Msg()); {
 			case errors.Is(err, errProviderDown):
 				return idem.Transient(err) // uses up no attempt
-			case errors.Is(err, errDeclined):
+			case errors.Is(err, errMalformed):
 				return idem.WithOutcome(err, idem.Reject) // another attempt can't help
 			default:
 				return err

@@ -549,17 +549,23 @@ func TestBatchesDoNotPauseWhileSomeMessagesSucceed(t *testing.T) {
 }
 
 func TestBatchesPauseInAnOutage(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		end, refused := time.Now().Add(5*time.Second), new(atomic.Int32)
-		s := newBatchScene(500, BatchOptions{Size: 10, Concurrency: 1}, func(context.Context, []string) error {
-			if time.Now().After(end) {
-				return nil
-			}
-			refused.Add(1)
-			return Transient(errors.New("the API is down"))
+	down := Transient(errors.New("the API is down"))
+	for _, first := range []error{down, ErrDuplicate} { // a duplicate says nothing about the API
+		synctest.Test(t, func(t *testing.T) {
+			end, refused := time.Now().Add(5*time.Second), new(atomic.Int32)
+			s := newBatchScene(500, BatchOptions{Size: 10, Concurrency: 1}, func(_ context.Context, ids []string) error {
+				if time.Now().After(end) {
+					return nil
+				}
+				refused.Add(1)
+				if len(ids) == 1 {
+					return down
+				}
+				return append(BatchErrors{first}, slices.Repeat([]error{down}, len(ids)-1)...)
+			})
+			s.consume(t.Context(), t, 500)
+			require.Less(t, int(refused.Load()), 40, "new messages and retries soon have one or two calls a second each")
+			require.Len(t, s.settledAs(Ack), 500)
 		})
-		s.consume(t.Context(), t, 500)
-		require.Less(t, int(refused.Load()), 40, "new messages and retries soon have one or two calls a second each")
-		require.Len(t, s.settledAs(Ack), 500)
-	})
+	}
 }

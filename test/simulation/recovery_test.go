@@ -91,6 +91,9 @@ func drawLoad(d dice) load {
 		l.Failing = 1 + d.IntN(3)
 	case someDown: // they pile up, and with the healthy messages of their batches use half of the calls for retries
 		l.Failing, l.Lasts, l.Quota = 2, d.span(4*time.Minute, 6*time.Minute), l.Quota && d.percent(30)
+		if !l.Quota { // the feed keeps up to 70 % of the workers, and retries that wait for a call need their own
+			l.Workers += l.Batch.Size
+		}
 	case suspectsOutage:
 		l.Failing, l.Lasts = 10+d.IntN(10), d.span(time.Minute, 2*time.Minute)
 	}
