@@ -163,6 +163,7 @@ func TestOutboxLeaseIsFreeAfterTheClockIsSetBack(t *testing.T) {
 func TestOutboxDrainEndsWithTheLastMessage(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, d database) {
+		spareSQLite(t, d.dialect)
 		a := newApp(t, d)
 		outbox := migratedOutbox(t, a.db, d.dialect)
 		commitMessages(t, a.db, outbox, keyed(strings.Repeat("a ", 100))...)
