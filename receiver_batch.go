@@ -38,8 +38,14 @@ const (
 	firstBatchPause         = 5 * time.Millisecond
 	maxBatchPause           = time.Second
 
-	// chanceFailures in a row don't shrink the batches of retries, since any call may fail by chance.
+	// So many failures in a row don't shrink the batches of retries. Any call may fail by chance. While
+	// new messages fail too, the cause is probably an outage or a quota, which more calls would prolong.
 	chanceFailures = 2
+	outageFailures = 8
+
+	// Each batch of new messages that succeeds makes up for two that have failed. Under a quota some calls
+	// always succeed, and if one of them ended the pauses, batches would stay too small to recover.
+	failuresPerSuccess = 2
 )
 
 // BatchErrors is an error with which the handler of a [Batch] gives each message a result of its
@@ -101,7 +107,7 @@ func (e BatchErrors) Unwrap() []error {
 //
 // Invalid arguments make each run return a Transient error that wraps [ErrInvalidOption].
 //
-// If new messages fail as well as retries, and no call succeeds, calls pause for up to a second. If
+// While most calls with new messages fail, all calls pause for up to a second. If
 // only some messages fail, such as those of one tenant, the others go on. But the healthy messages
 // of a failed batch wait for one or more backoffs, and may need a call each, which can use up an
 // API's quota. To avoid that, return Transient for just the affected messages, in BatchErrors.
@@ -152,7 +158,7 @@ type batcher[D Delivery] struct {
 // neither fail the batches of new messages nor make them wait.
 type lane[D Delivery] struct {
 	queue    *batch.Queue[*member[D]]
-	failures atomic.Int64 // batches that have failed with a Transient error since a message of either lane succeeded
+	failures atomic.Int64 // batches that have failed with a Transient error, and that no success has made up for
 }
 
 // run calls the handler, and reports whether a message has succeeded, or else one has met an outage.
@@ -162,11 +168,15 @@ type lane[D Delivery] struct {
 func (b *batcher[D]) run(l *lane[D], members []*member[D]) (succeeded, down bool) {
 	switch results := b.calls.run(members); {
 	case slices.ContainsFunc(results, isSuccess):
-		b.fresh.failures.Store(0)
+		if l == &b.fresh {
+			l.failures.Store(max(0, min(l.failures.Load(), outageFailures+1)-failuresPerSuccess))
+		}
 		b.retries.failures.Store(0)
 		return true, false
 	case slices.ContainsFunc(results, IsTransient):
-		if n := l.failures.Add(1); n > 1 && b.fresh.failures.Load() > 0 {
+		own := l.failures.Add(1)
+		fresh := b.fresh.failures.Load()
+		if n := max(own, fresh); n > 1 && fresh > 0 {
 			l.queue.Pause(backoff.Exponential(int(n), firstBatchPause, maxBatchPause))
 		}
 		return false, true
@@ -183,9 +193,16 @@ func (b *batcher[D]) runRetries(members []*member[D]) {
 	case succeeded:
 		b.retryFailures.Store(0)
 		b.retrySize.Store(min(max(b.retrySize.Load(), 2*n), int64(b.limits.Size)))
-	case down && b.retryFailures.Add(1) > chanceFailures:
+	case down && b.retryFailures.Add(1) > b.toleratedFailures():
 		b.retrySize.Store(max(1, n/2))
 	}
+}
+
+func (b *batcher[D]) toleratedFailures() int64 {
+	if b.fresh.failures.Load() > 0 {
+		return outageFailures
+	}
+	return chanceFailures
 }
 
 // isSuccess is false for a duplicate, which says nothing about the handler's dependencies.

@@ -202,6 +202,22 @@ func TestBatchesComeBackAfterAnOutageOfAnAPIWithAQuota(t *testing.T) {
 	}
 }
 
+// Small batches of both kinds can use up the quota between them, and so stay small. That takes bad luck.
+func TestSmallBatchesDoNotUseUpAQuotaForGood(t *testing.T) {
+	testkit.Slow(t)
+	l := manual(refusals, 6*time.Second)
+	l.Batch, l.Workers, l.Timeout, l.LongestBackoff = idem.BatchOptions{Size: 6, Concurrency: 2}, 12, 3*time.Second, 4*time.Second
+	l.Guard, l.Duplicates, l.Grouped, l.Quarantine, l.Redelivered, l.StoreTime = memoryGuard, true, true, true, true, 5*time.Millisecond
+	l.Interval, l.CallTime, l.Quota, l.Failing, l.RecoveryTime = time.Second/3, time.Second, true, 30, 8*time.Second
+	slow := 0
+	for range 300 {
+		if l.run(t).after.done < 0.8*6 {
+			slow++
+		}
+	}
+	assert.LessOrEqual(t, slow, 3, "of 300 runs")
+}
+
 func TestDuplicatesDoNotEndThePauseOfBatchesInAnOutage(t *testing.T) {
 	l := manual(refusals, 20*time.Second)
 	l.Inbox, l.Duplicates, l.Failing, l.Interval, l.LongestBackoff = true, true, 100, 100*time.Millisecond, time.Second
