@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261226200207-9aaf2b9c85af
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226195945-6e6d71433553
+	github.com/idem-go/idem v0.0.0-20261226203020-92d13e38e627
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226200840-e80fda20a461
 	gorm.io/gorm v1.31.2
 )
 

@@ -4,7 +4,7 @@ go 1.26
 
 require (
 	github.com/aws/aws-lambda-go v1.55.1
-	github.com/idem-go/idem v0.0.0-20261226200207-9aaf2b9c85af
+	github.com/idem-go/idem v0.0.0-20261226203020-92d13e38e627
 	github.com/stretchr/testify v1.12.1
 )
 
