@@ -191,12 +191,11 @@ func TestAPanicOfABatchIsLoggedWithItsStack(t *testing.T) {
 
 func TestBatchesOfRetriesShrinkAmongMessagesThatAreDownAndGrowAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		down := true
+		end := time.Now().Add(time.Minute)
 		s := newBatchScene(17, BatchOptions{Size: 16, Concurrency: 1}, func(_ context.Context, ids []string) error {
-			if ids[0] == "0" || !down {
+			if ids[0] == "0" || time.Now().After(end) {
 				return nil
 			}
-			down = len(ids) > 1
 			return Transient(errBroken)
 		})
 		s.Backoff = func(int) time.Duration { return time.Nanosecond } // so that all are back for the next call
