@@ -47,24 +47,29 @@ func warnOfReplay[T any](ctx context.Context, result T, stored []byte) {
 	replay, err := decodeResult[T](stored)
 	if err != nil {
 		warn("idemstore: a result of Once can't be decoded, so retries get ErrNoResult", "error", err)
-	} else if lost := lostInJSON(reflect.ValueOf(&result)); lost != "" {
+	} else if lost := lostInJSON(reflect.ValueOf(&result), 0); lost != "" {
 		warn(changed, "lost", lost, "hint", "export each field, give the type MarshalJSON and UnmarshalJSON, or return a []byte")
 	} else if again, _ := encodeResult(replay); !equalJSON(stored, again) {
 		warn(changed, "hint", "an interface rounds large integers, so use a typed field; check any UnmarshalJSON method too")
 	}
 }
 
-// lostInJSON names a part of v that encoding/json doesn't write as it is, or returns "". It follows
-// only what json.Marshal has followed, and so meets no cycle.
-func lostInJSON(v reflect.Value) (lost string) {
+// maxDepth ends a cycle that json.Marshal hasn't met, as in a field that another one hides by its JSON name.
+const maxDepth = 10_000
+
+// lostInJSON names a part of v that encoding/json doesn't write as it is, or returns "".
+func lostInJSON(v reflect.Value, depth int) (lost string) {
+	if depth > maxDepth {
+		return "a field with a cycle"
+	}
 	if !v.IsValid() || encodesItself(v) {
 		return ""
 	}
 	switch v.Kind() {
 	case reflect.Pointer, reflect.Interface:
-		return lostInJSON(v.Elem())
+		return lostInJSON(v.Elem(), depth+1)
 	case reflect.Struct:
-		return lostField(v)
+		return lostField(v, depth)
 	case reflect.String:
 		if !utf8.ValidString(v.String()) {
 			return "a string that isn't UTF-8"
@@ -74,7 +79,7 @@ func lostInJSON(v reflect.Value) (lost string) {
 			return ""
 		}
 		for _, element := range v.Seq2() {
-			if lost = lostInJSON(element); lost != "" {
+			if lost = lostInJSON(element, depth+1); lost != "" {
 				return lost
 			}
 		}
@@ -82,7 +87,7 @@ func lostInJSON(v reflect.Value) (lost string) {
 	return ""
 }
 
-func lostField(v reflect.Value) (lost string) {
+func lostField(v reflect.Value, depth int) (lost string) {
 	// The unexported fields of a protobuf message are caches.
 	_, isProtobuf := v.Type().FieldByName("sizeCache")
 	for _, field := range reflect.VisibleFields(v.Type()) {
@@ -93,7 +98,7 @@ func lostField(v reflect.Value) (lost string) {
 		case !field.IsExported(), field.Tag.Get("json") == "-":
 			return "the field " + field.Name + " of " + v.Type().String()
 		default:
-			if lost = lostInJSON(value); lost != "" {
+			if lost = lostInJSON(value, depth+1); lost != "" {
 				return lost
 			}
 		}

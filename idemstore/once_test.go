@@ -167,6 +167,13 @@ func TestOnceWarnsOfAResultThatIsReplayedAsAnotherValue(t *testing.T) {
 	assert.True(t, warnsOf(t, map[string]any{"id": int64(712345678901234567)}))
 	assert.True(t, warnsOf(t, "\xff"))
 	assert.True(t, warnsOf(t, oneWay(5)))
+	type Order struct{ Parent *Order }
+	cycle := new(Order)
+	cycle.Parent = cycle
+	assert.True(t, warnsOf(t, struct {
+		Order
+		ParentID string `json:"Parent"` // hides the cycle from JSON
+	}{Order: *cycle}))
 
 	assert.False(t, warnsOf(t, receipt{base: base{"r1"}, At: time.Now(), Total: *big.NewInt(5), Lines: []money{}}))
 	assert.False(t, warnsOf(t, map[string]any{"n": 5, "f": float32(0.1), "at": time.Now(), "nil": nil, "pair": struct{ B, A int }{1, 2}}))
