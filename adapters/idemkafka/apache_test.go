@@ -36,17 +36,25 @@ func onKafka(t *testing.T, test func(*testing.T)) {
 	test(t)
 }
 
-// newApache returns new topics on the shared broker, or skips the test. Its clients log in as a new user,
-// whom ACLs can refuse something. Only cluster.producer needs no login, and may do everything.
-func newApache(t testing.TB, partitions int32) *cluster {
+// newTopics returns new topics on these brokers of Apache Kafka, which need no login.
+func newTopics(t testing.TB, brokers []string, partitions int32) *cluster {
 	t.Helper()
-	server, name := kafkaserver.Shared(t), testkit.Name()
-	c := &cluster{t: t, dial: new(net.Dialer).DialContext, topic: name, dead: name + ".dead", group: name, brokers: server.Brokers}
+	name := testkit.Name()
+	c := &cluster{t: t, dial: new(net.Dialer).DialContext, topic: name, dead: name + ".dead", group: name, brokers: brokers}
 	c.producer = c.newProducer()
 	c.createTopic(c.topic, partitions)
 	c.createTopic(c.dead, 1)
-	all := kadm.NewACLs().Topics(name).Groups(name).ResourcePatternType(kadm.ACLPatternPrefixed).Operations(kadm.OpAll)
-	c.brokers, c.login = server.SASLBrokers, []kgo.Opt{c.newUser(name, all)}
+	return c
+}
+
+// newApache returns new topics on the shared broker, or skips the test. Its clients log in to a new account,
+// which ACLs can restrict. Only cluster.producer needs no login, and may do everything.
+func newApache(t testing.TB, partitions int32) *cluster {
+	t.Helper()
+	server := kafkaserver.Shared(t)
+	c := newTopics(t, server.Brokers, partitions)
+	all := kadm.NewACLs().Topics(c.topic).Groups(c.group).ResourcePatternType(kadm.ACLPatternPrefixed).Operations(kadm.OpAll)
+	c.brokers, c.login = server.SASLBrokers, []kgo.Opt{c.newUser(c.topic, all)}
 	return c
 }
 
@@ -93,7 +101,7 @@ func (c *cluster) configure(name, key, value string) {
 	})
 }
 
-// newUser returns the login of a user who has these ACLs, of which there is at least one.
+// newUser creates a SCRAM account with these ACLs, and returns its login. It needs at least one ACL.
 func (c *cluster) newUser(name string, acls ...*kadm.ACLBuilder) kgo.Opt {
 	c.t.Helper()
 	user := kadm.UpsertSCRAM{User: name, Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "secret"}
@@ -130,7 +138,7 @@ func (c *cluster) addACL(acl *kadm.ACLBuilder) (remove func()) {
 	}
 }
 
-// denyWrites refuses Write to the user of newApache.
+// denyWrites refuses Write to the account of newApache.
 func (c *cluster) denyWrites(name string) (restore func()) {
 	return c.addACL(kadm.NewACLs().Topics(name).ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpWrite).
 		Deny("User:" + c.topic).DenyHosts("*"))

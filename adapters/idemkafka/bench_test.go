@@ -42,7 +42,7 @@ func BenchmarkKafka(b *testing.B) {
 			var rounds int
 			var peak uint64
 			for range testkit.Rounds(b) {
-				t, heap := l.drain(b, topic.opts())
+				t, heap := l.drain(b, topic.opts(newGroup()))
 				took, rounds, peak = took+t, rounds+1, max(peak, heap)
 			}
 			rate := float64(rounds*l.records) / took.Seconds()
@@ -54,23 +54,26 @@ func BenchmarkKafka(b *testing.B) {
 	b.Run("AgainstLoop", func(b *testing.B) { benchmarkAgainstLoop(b, brokers) })
 }
 
+func newGroup() kgo.Opt { return kgo.ConsumerGroup(testkit.Name()) }
+
 // fill writes the records, fewer under -short. Each value begins with its number within its key.
-func (l *backlog) fill(b *testing.B, brokers []string) *realTopic {
+func (l *backlog) fill(b *testing.B, brokers []string) *cluster {
 	if testing.Short() {
 		l.partitions, l.keys, l.records = min(l.partitions, 10), 100, 300
 	}
-	topic := newRealTopic(b, brokers, l.partitions)
+	topic := newTopics(b, brokers, int32(l.partitions))
+	client := topic.client(kgo.DefaultProduceTopic(topic.topic), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedBytes(16<<20))
 	for i := range l.records {
 		key := i % l.keys
 		r := withID(strconv.Itoa(i), noise(l.size))
 		r.Key, r.Partition, r.Value[0] = fmt.Append(nil, key), int32(key%l.partitions), byte(i/l.keys)
-		topic.client.Produce(b.Context(), r, func(_ *kgo.Record, err error) {
+		client.Produce(b.Context(), r, func(_ *kgo.Record, err error) {
 			if err != nil {
 				b.Error(err)
 			}
 		})
 	}
-	require.NoError(b, topic.client.Flush(b.Context()))
+	require.NoError(b, client.Flush(b.Context()))
 	return topic
 }
 
@@ -121,10 +124,10 @@ func benchmarkAgainstLoop(b *testing.B, brokers []string) {
 	var run, loop32, loop500 time.Duration // 500 is the Java client's max.poll.records
 	var rounds int
 	for range testkit.Rounds(b) {
-		took, _ := l.drain(b, topic.opts(dialer))
+		took, _ := l.drain(b, topic.opts(newGroup(), dialer))
 		run, rounds = run+took, rounds+1
-		loop32 += drainWithLoop(b, topic.opts(dialer), 32, l.workers, l.records)
-		loop500 += drainWithLoop(b, topic.opts(dialer), 500, l.workers, l.records)
+		loop32 += drainWithLoop(b, topic.opts(newGroup(), dialer), 32, l.workers, l.records)
+		loop500 += drainWithLoop(b, topic.opts(newGroup(), dialer), 500, l.workers, l.records)
 	}
 	b.ReportMetric(float64(rounds*l.records)/run.Seconds(), "records/s")
 	b.ReportMetric(loop32.Seconds()/run.Seconds(), "times-loop-of-32")
