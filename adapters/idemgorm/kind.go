@@ -45,9 +45,10 @@ func execKind(orm *gorm.DB) kind {
 	return kind{writes: true, updates: !beginsWith(raw, "INSERT") || strings.Contains(strings.ToUpper(raw), "UPDATE "), locks: true}
 }
 
-// endsTransaction reports whether query is a BEGIN, a COMMIT or a ROLLBACK of the whole transaction.
+// endsTransaction reports whether query is a BEGIN, a COMMIT or a ROLLBACK of the whole transaction, in any spelling.
 func endsTransaction(query string) bool {
-	if !slices.ContainsFunc([]string{"BEGIN", "START TRANSACTION", "COMMIT", "ROLLBACK"}, func(verb string) bool { return beginsWith(query, verb) }) {
+	verbs := []string{"BEGIN", "START TRANSACTION", "COMMIT", "END", "ROLLBACK", "ABORT"}
+	if !slices.ContainsFunc(verbs, func(verb string) bool { return beginsWith(query, verb) }) {
 		return false
 	}
 	words := strings.Fields(strings.ToUpper(query))

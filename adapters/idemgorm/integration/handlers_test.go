@@ -104,6 +104,11 @@ var handlers = []struct {
 		c.outer().Exec("COMMIT") // on the pool it has no effect
 		return err
 	}},
+	{name: "PostgreSQL's END", refusal: "as SQL would end...call Transaction", handle: func(c call) error {
+		err := c.add(c.outer(), "c")
+		c.outer().Exec("END")
+		return err
+	}},
 	{name: "a refusal that the handler takes for an outage", refusal: atOnce, handle: func(c call) error {
 		rows, err := c.openRows()
 		if err != nil {
