@@ -41,12 +41,12 @@ func TestOnlyAcksWaitForTheCommitInterval(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c := newCluster(t, 2)
 		c.produce(0, "", "a", "b", "c", "d")
-		m := c.join(WithCommitInterval(time.Hour), WithDeadLetterTopic(dead))
+		m := c.join(WithCommitInterval(5*time.Minute), WithDeadLetterTopic(dead)) // longer than waitForCommit waits
 		first := m.next()
 		c.waitForCommit(0, 0)
 		require.NoError(t, first.Ack(t.Context()))
 		if simulated {
-			time.Sleep(59 * time.Minute)
+			time.Sleep(4 * time.Minute)
 			assert.Zero(t, c.committed(0).Offset)
 			time.Sleep(time.Minute)
 			c.waitForCommit(0, 1)
