@@ -31,6 +31,13 @@ func (q *Queue[T]) Pause(d time.Duration) {
 	}
 }
 
+// SetLinger changes [Limits.Linger].
+func (q *Queue[T]) SetLinger(d time.Duration) {
+	q.batcher.mu.Lock()
+	defer q.batcher.mu.Unlock()
+	q.batcher.limits.Linger = d
+}
+
 // NewRetryQueue is NewQueue for items of which some have to be passed alone. limit returns the most
 // items in the next batch. It and isAlone are called under a lock.
 func NewRetryQueue[T any](limits Limits, limit func() int, isAlone func(T) bool, run func([]T)) *Queue[T] {

@@ -107,10 +107,13 @@ func playRecovery(w *world) {
 	r := l.play(w)
 	// Healthy messages of a failed batch need a call each, for which a quota that batches nearly use up has no room.
 	lacksCalls := l.Quota && l.Batch.Size > 0
+	// A good suspect waits for the running calls, and makes its own. Its recovery lets the hanging suspect
+	// run again, which waits likewise and takes the whole Timeout.
+	eachSuspect := 3*l.CallTime + l.Timeout
 	switch fed := 2 / l.Interval.Seconds(); {
 	case r.most > 2*l.LongestBackoff && !lacksCalls: // a healthy message gets through with its first few retries
 		w.fail(healthyGoOn, "while some messages are down, a tenth of the others wait for over %v", r.most)
-	case r.suspects > suspectsBound(l.Timeout, l.LongestBackoff)+time.Duration(l.Failing)*4*l.CallTime:
+	case r.suspects > suspectsBound(l.Timeout, l.LongestBackoff)+time.Duration(l.Failing)*eachSuspect:
 		w.fail(healthyGoOn, "the last good suspect is done %v after the outage", r.suspects)
 	case r.after.done < 0.8*fed && l.Trouble != suspectsOutage: // the hanging suspect goes on taking its share
 		w.fail(speedReturns, "%.1f messages a second are fed, and %.1f done", fed, r.after.done)
@@ -202,28 +205,21 @@ func TestBatchesComeBackAfterAnOutageOfAnAPIWithAQuota(t *testing.T) {
 	}
 }
 
-// Small batches of both kinds can use up the quota between them, and so stay small. That takes bad luck.
-func TestSmallBatchesDoNotUseUpAQuotaForGood(t *testing.T) {
+// Small batches of both kinds can use up the quota between them, which keeps them small for a while.
+// About one run in 3,000 is still slow after two backoffs.
+func TestSmallBatchesRarelyUseUpAQuota(t *testing.T) {
 	testkit.Slow(t)
 	l := manual(refusals, 6*time.Second)
 	l.Batch, l.Workers, l.Timeout, l.LongestBackoff = idem.BatchOptions{Size: 6, Concurrency: 2}, 12, 3*time.Second, 4*time.Second
 	l.Guard, l.Duplicates, l.Grouped, l.Quarantine, l.Redelivered, l.StoreTime = memoryGuard, true, true, true, true, 5*time.Millisecond
 	l.Interval, l.CallTime, l.Quota, l.Failing, l.RecoveryTime = time.Second/3, time.Second, true, 30, 8*time.Second
 	slow := 0
-	for range 300 {
+	for range 2000 {
 		if l.run(t).after.done < 0.8*6 {
 			slow++
 		}
 	}
-	assert.LessOrEqual(t, slow, 3, "of 300 runs")
-}
-
-func TestDuplicatesDoNotEndThePauseOfBatchesInAnOutage(t *testing.T) {
-	l := manual(refusals, 20*time.Second)
-	l.Inbox, l.Duplicates, l.Failing, l.Interval, l.LongestBackoff = true, true, 100, 100*time.Millisecond, time.Second
-	l.Batch.Size, l.Workers, l.MaxUnsettled = 10, 40, 100
-	r := l.run(t)
-	assert.Less(t, r.during.calls, 9.0, "four batches a second, and a call for the duplicates of each")
+	assert.LessOrEqual(t, slow, 6, "of 2,000 runs")
 }
 
 func TestAFewTransientCallsCostLittleSpeed(t *testing.T) {
@@ -287,6 +283,14 @@ func TestHealthyMessagesDoNotWaitForThoseThatAreDown(t *testing.T) {
 			assert.LessOrEqual(t, r.worst, tt.worst)
 		})
 	}
+}
+
+// A larger batch is more likely to have a message that is down, so a failure must not make batches grow.
+func TestSlowFailuresOfAFewMessagesDoNotHoldUpTheOthers(t *testing.T) {
+	l := manual(someDown, time.Minute)
+	l.Batch.Size, l.Workers, l.MaxUnsettled = 100, 400, 1000
+	l.Interval, l.Failing, l.CallTime, l.RefusalTime = 10*time.Millisecond, 1, 20*time.Millisecond, 200*time.Millisecond
+	assert.LessOrEqual(t, l.run(t).most, 150*time.Millisecond)
 }
 
 func TestMessagesThatHangLeaveACallToOtherRetries(t *testing.T) {

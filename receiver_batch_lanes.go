@@ -1,0 +1,129 @@
+package idem
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/batch"
+	"github.com/idem-go/idem/internal/semaphore"
+)
+
+const (
+	batchLinger     = 50 * time.Millisecond
+	firstBatchPause = 5 * time.Millisecond
+	maxBatchPause   = time.Second
+
+	// So many failures in a row don't shrink the batches of retries. Any call may fail by chance, and in
+	// an outage more calls would only prolong it.
+	chanceFailures = 2
+	outageFailures = 8
+)
+
+// batchLanes decides when the messages of a [Batch] are called, and with which others. New messages
+// and retries each have a lane, with Concurrency calls. So messages whose dependency is down, however
+// many pile up, neither fail the batches of new messages nor make them wait.
+type batchLanes[D Delivery] struct {
+	size           int
+	call           func([]*member[D]) (results []error)
+	fresh, retries *batch.Queue[*member[D]]
+	aloneCalls     semaphore.Semaphore // retries that run alone may hang, so they leave a call to the other retries
+
+	// outage counts the batches that have failed since a message last succeeded. Only a batch of new
+	// messages begins the count, since retries also keep failing while just a few messages are down.
+	outage atomic.Int64
+
+	retrySize     atomic.Int64 // the most messages in the next batch of retries
+	retryFailures atomic.Int64 // batches of retries that have failed in a row
+}
+
+func newBatchLanes[D Delivery](size, concurrency int, call func([]*member[D]) []error) *batchLanes[D] {
+	l := &batchLanes[D]{size: size, call: call, aloneCalls: make(semaphore.Semaphore, max(1, concurrency-1))}
+	l.retrySize.Store(int64(size))
+	limits := batch.Limits{Size: size, InFlight: concurrency, Linger: batchLinger}
+	l.fresh = batch.NewQueue(limits, l.runFresh)
+	l.retries = batch.NewRetryQueue(limits, func() int { return int(l.retrySize.Load()) }, (*member[D]).runsAlone, l.runRetries)
+	return l
+}
+
+// await queues the message, and returns its result. It returns only when no call has the message,
+// since that frees its claim and its group.
+func (l *batchLanes[D]) await(m *member[D]) error {
+	if m.runsAlone() {
+		if !l.aloneCalls.Acquire(m.ctx) {
+			return errNoCall
+		}
+		defer l.aloneCalls.Release()
+	}
+	lane := l.fresh
+	if m.batching != asNew {
+		lane = l.retries
+	}
+	withdraw := lane.Add(m)
+	select {
+	case err := <-m.result:
+		return err
+	case <-m.ctx.Done():
+	}
+	if withdraw() {
+		return errNoCall
+	}
+	return <-m.result
+}
+
+// runFresh gives the batches of retries longer to fill while new messages fail. Otherwise small batches
+// in both lanes could use up a quota, and its refusals would keep them small. New messages must not
+// wait longer themselves, since a larger batch is more likely to have one that is down.
+func (l *batchLanes[D]) runFresh(members []*member[D]) {
+	switch succeeded, down := summarize(l.call(members)); {
+	case succeeded:
+		l.outage.Store(0)
+		l.retries.SetLinger(batchLinger)
+	case down:
+		l.retries.SetLinger(maxBatchPause)
+		l.pause(l.fresh)
+	}
+}
+
+// runRetries adapts the size of their batches. Among messages that are down, each retry soon runs alone,
+// so that a healthy one gets through. After an outage the batches are full again within a few calls.
+func (l *batchLanes[D]) runRetries(members []*member[D]) {
+	n, wasAlone := int64(len(members)), members[0].runsAlone()
+	succeeded, down := summarize(l.call(members))
+	tolerated := int64(chanceFailures)
+	switch {
+	case succeeded:
+		l.outage.Store(0)
+	case down && l.outage.Load() > 0:
+		l.pause(l.retries)
+		tolerated = outageFailures
+	}
+	switch {
+	case wasAlone:
+	case succeeded:
+		l.retryFailures.Store(0)
+		l.retrySize.Store(min(max(l.retrySize.Load(), 2*n), int64(l.size)))
+	case down && l.retryFailures.Add(1) > tolerated:
+		l.retrySize.Store(max(1, n/2))
+	}
+}
+
+// pause counts a batch that has failed in an outage. Such calls fail quickly, and without a pause they
+// would follow each other too fast to fill.
+func (l *batchLanes[D]) pause(lane *batch.Queue[*member[D]]) {
+	if n := l.outage.Add(1); n > 1 {
+		lane.Pause(backoff.Exponential(int(n), firstBatchPause, maxBatchPause))
+	}
+}
+
+// summarize reports whether any message of a batch has succeeded, and whether any has a Transient error.
+func summarize(results []error) (succeeded, down bool) {
+	return slices.ContainsFunc(results, isSuccess), slices.ContainsFunc(results, IsTransient)
+}
+
+// isSuccess is false for a duplicate, which says nothing about the handler's dependencies.
+func isSuccess(result error) bool {
+	outcome := outcomeOf(result)
+	return outcome == Postpone || outcome == Ack && !isDuplicate(result)
+}
