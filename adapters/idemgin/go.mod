@@ -4,7 +4,7 @@ go 1.25.0
 
 require (
 	github.com/gin-gonic/gin v1.12.0
-	github.com/idem-go/idem v0.0.0-20261226203020-92d13e38e627
+	github.com/idem-go/idem v0.0.0-20261226230104-a33a152fbd6d
 	github.com/stretchr/testify v1.12.1
 )
 

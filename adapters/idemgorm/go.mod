@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261226203020-92d13e38e627
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226200840-e80fda20a461
+	github.com/idem-go/idem v0.0.0-20261226230104-a33a152fbd6d
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226203026-c87a6151376c
 	gorm.io/gorm v1.31.2
 )
 

@@ -4,7 +4,7 @@ go 1.26
 
 require (
 	github.com/aws/aws-lambda-go v1.55.1
-	github.com/idem-go/idem v0.0.0-20261226203020-92d13e38e627
+	github.com/idem-go/idem v0.0.0-20261226230104-a33a152fbd6d
 	github.com/stretchr/testify v1.12.1
 )
 

@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemredis
 go 1.26.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261226203020-92d13e38e627
+	github.com/idem-go/idem v0.0.0-20261226230104-a33a152fbd6d
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/stretchr/testify v1.12.1
 )

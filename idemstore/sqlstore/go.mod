@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261226203020-92d13e38e627
+require github.com/idem-go/idem v0.0.0-20261226230104-a33a152fbd6d
