@@ -107,13 +107,13 @@ func playRecovery(w *world) {
 	r := l.play(w)
 	// Healthy messages of a failed batch need a call each, for which a quota that batches nearly use up has no room.
 	lacksCalls := l.Quota && l.Batch.Size > 0
-	// A good suspect waits for the running calls, and makes its own. Its recovery lets the hanging suspect
-	// run again, which waits likewise and takes the whole Timeout.
-	eachSuspect := 3*l.CallTime + l.Timeout
+	// A suspect's turn includes its wait for the running calls. Suspects that come back together queue for
+	// their turns, and those that have waited for Timeout back off, so each may take such a round.
+	suspectsTime := suspectsBound(l.Timeout+l.CallTime, l.LongestBackoff) + time.Duration(l.Failing)*(l.Timeout+l.LongestBackoff)
 	switch fed := 2 / l.Interval.Seconds(); {
 	case r.most > 2*l.LongestBackoff && !lacksCalls: // a healthy message gets through with its first few retries
 		w.fail(healthyGoOn, "while some messages are down, a tenth of the others wait for over %v", r.most)
-	case r.suspects > suspectsBound(l.Timeout, l.LongestBackoff)+time.Duration(l.Failing)*eachSuspect:
+	case r.suspects > suspectsTime:
 		w.fail(healthyGoOn, "the last good suspect is done %v after the outage", r.suspects)
 	case r.after.done < 0.8*fed && l.Trouble != suspectsOutage: // the hanging suspect goes on taking its share
 		w.fail(speedReturns, "%.1f messages a second are fed, and %.1f done", fed, r.after.done)
@@ -126,8 +126,8 @@ func playRecovery(w *world) {
 // suspectsBound is how long good suspects may wait after an outage. Two booked turns may pass first: one
 // from the outage, and the hanging suspect's. Then each comes back after a backoff, and may meet that
 // suspect and back off again.
-func suspectsBound(timeout, backoff time.Duration) time.Duration {
-	return 2*5*timeout + 3*backoff + 2*timeout
+func suspectsBound(turn, backoff time.Duration) time.Duration {
+	return 2*5*turn + 3*backoff + 2*turn
 }
 
 // tally counts messages that are done, and calls. It also holds such counts for each second.
