@@ -68,7 +68,8 @@ func TestPermissions(t *testing.T) {
 	})
 	q := newQueueOn(t, login("admin"), "ORDERS")
 	_, option := q.createDeadLetters()
-	limited := withTimeout(t, login("limited"), 5*time.Second) // the server doesn't respond to what it denies
+	// The server doesn't respond to what it denies, and a connection keeps only its last error.
+	limited := func() jetstream.JetStream { return withTimeout(t, login("limited"), 5*time.Second) }
 
 	t.Run("those listed are enough", func(t *testing.T) {
 		t.Parallel()
@@ -85,7 +86,7 @@ func TestPermissions(t *testing.T) {
 		t.Parallel()
 		ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 		defer cancel()
-		err := Run(ctx, limited, q.name, consumerName, &Receiver{Handle: succeed}, 1, option)
+		err := Run(ctx, limited(), q.name, consumerName, &Receiver{Handle: succeed}, 1, option)
 		require.ErrorIs(t, err, nats.ErrPermissionViolation)
 		require.ErrorContains(t, err, "$JS.API.STREAM.NAMES")
 		require.NotContains(t, err.Error(), "invalid option")
@@ -93,13 +94,13 @@ func TestPermissions(t *testing.T) {
 	t.Run("Redrive names a missing one", func(t *testing.T) {
 		testkit.Slow(t)
 		t.Parallel()
-		_, err := Redrive(t.Context(), limited, q.deadPrefix())
+		_, err := Redrive(t.Context(), limited(), q.deadPrefix())
 		require.ErrorIs(t, err, nats.ErrPermissionViolation)
 	})
 	t.Run("Publish names a missing one", func(t *testing.T) {
 		testkit.Slow(t)
 		t.Parallel()
-		err := NewPublisher(limited).Publish(t.Context(), []idemoutbox.Message{{ID: "b", Topic: q.name}})[0]
+		err := NewPublisher(limited()).Publish(t.Context(), []idemoutbox.Message{{ID: "b", Topic: q.name}})[0]
 		require.ErrorIs(t, err, nats.ErrPermissionViolation)
 		require.False(t, idemoutbox.IsPermanent(err))
 	})
