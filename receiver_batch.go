@@ -18,7 +18,8 @@ type BatchOptions struct {
 	// Size is the most messages in one call. 0 is 100.
 	Size int
 
-	// Concurrency is the most batches at once. As many calls with retries may run beside them. 0 is 4.
+	// Concurrency is the most batches at once. As many calls with retries may run beside them. With 1,
+	// a retry that hangs makes all other retries wait. 0 is 4.
 	Concurrency int
 }
 
@@ -79,10 +80,11 @@ func (e BatchErrors) Unwrap() []error {
 // own, which shrink by half while they keep failing, and grow again when one succeeds. After any
 // other failure, or a timeout, a message's retries run alone.
 //
-// While all calls fail with Transient errors, they pause for up to a second. If only some messages
-// fail, such as those of one tenant, new messages go on. But the healthy messages of a failed batch
-// wait for one or more backoffs, and may need a call each, which can use up an API's quota. To avoid
-// that, return Transient for just the affected messages, in BatchErrors.
+// While most batches of new messages fail with Transient errors, calls pause for up to a second, and
+// a batch of retries waits that long to fill. If only some messages fail, such as those of one tenant,
+// new messages go on. But the healthy messages of a failed batch wait for one or more backoffs, and may
+// need a call each, which can use up an API's quota. To avoid that, return Transient for just the
+// affected messages, in BatchErrors.
 //
 // The context of a call has the values of its first message's, and ends when that of any of its
 // messages does. The failures of such a call use no attempt, unless it had just one message. Each call

@@ -28,14 +28,15 @@ type batchLanes[D Delivery] struct {
 	size           int
 	call           func([]*member[D]) (results []error)
 	fresh, retries *batch.Queue[*member[D]]
-	aloneCalls     semaphore.Semaphore // retries that run alone may hang, so they leave a call to the other retries
+	aloneCalls     semaphore.Semaphore // retries that run alone may hang, so they leave a call to the others, if there are several
 
-	// outage counts the batches that have failed since a message last succeeded. Only a batch of new
-	// messages begins the count, since retries also keep failing while just a few messages are down.
-	outage atomic.Int64
-
+	failures      atomic.Int64 // of both lanes' batches in an outage, since a message last succeeded
+	retryFailures atomic.Int64 // batches of retries that have failed in a row, outside an outage
 	retrySize     atomic.Int64 // the most messages in the next batch of retries
-	retryFailures atomic.Int64 // batches of retries that have failed in a row
+
+	// freshDeficit is by how many the failed batches of new messages outnumber those that have succeeded
+	// since, up to outageFailures. One success can't end an outage, since a quota lets some calls through.
+	freshDeficit atomic.Int64
 }
 
 func newBatchLanes[D Delivery](size, concurrency int, call func([]*member[D]) []error) *batchLanes[D] {
@@ -72,17 +73,25 @@ func (l *batchLanes[D]) await(m *member[D]) error {
 	return <-m.result
 }
 
-// runFresh gives the batches of retries longer to fill while new messages fail. Otherwise small batches
-// in both lanes could use up a quota, and its refusals would keep them small. New messages must not
-// wait longer themselves, since a larger batch is more likely to have one that is down.
+// inOutage asks only the new messages, since retries also keep failing while just a few messages are down.
+func (l *batchLanes[D]) inOutage() bool { return l.freshDeficit.Load() > 0 }
+
+// runFresh gives the batches of retries longer to fill in an outage. Otherwise small batches in both
+// lanes could use up a quota, and its refusals would keep them small. New messages must not wait longer
+// themselves, since a larger batch is more likely to have one that is down.
 func (l *batchLanes[D]) runFresh(members []*member[D]) {
 	switch succeeded, down := summarize(l.call(members)); {
 	case succeeded:
-		l.outage.Store(0)
-		l.retries.SetLinger(batchLinger)
+		l.failures.Store(0)
+		l.freshDeficit.Store(max(0, l.freshDeficit.Load()-1))
 	case down:
-		l.retries.SetLinger(maxBatchPause)
+		l.freshDeficit.Store(min(l.freshDeficit.Load()+1, outageFailures))
 		l.pause(l.fresh)
+	}
+	if l.inOutage() {
+		l.retries.SetLinger(maxBatchPause)
+	} else {
+		l.retries.SetLinger(batchLinger)
 	}
 }
 
@@ -91,30 +100,32 @@ func (l *batchLanes[D]) runFresh(members []*member[D]) {
 func (l *batchLanes[D]) runRetries(members []*member[D]) {
 	n, wasAlone := int64(len(members)), members[0].runsAlone()
 	succeeded, down := summarize(l.call(members))
-	tolerated := int64(chanceFailures)
+	shrink := false
 	switch {
 	case succeeded:
-		l.outage.Store(0)
-	case down && l.outage.Load() > 0:
-		l.pause(l.retries)
-		tolerated = outageFailures
+		l.failures.Store(0)
+	case down && l.inOutage():
+		shrink = l.pause(l.retries) > outageFailures
+	case down && !wasAlone:
+		shrink = l.retryFailures.Add(1) > chanceFailures
 	}
 	switch {
 	case wasAlone:
 	case succeeded:
 		l.retryFailures.Store(0)
 		l.retrySize.Store(min(max(l.retrySize.Load(), 2*n), int64(l.size)))
-	case down && l.retryFailures.Add(1) > tolerated:
+	case shrink:
 		l.retrySize.Store(max(1, n/2))
 	}
 }
 
 // pause counts a batch that has failed in an outage. Such calls fail quickly, and without a pause they
 // would follow each other too fast to fill.
-func (l *batchLanes[D]) pause(lane *batch.Queue[*member[D]]) {
-	if n := l.outage.Add(1); n > 1 {
-		lane.Pause(backoff.Exponential(int(n), firstBatchPause, maxBatchPause))
+func (l *batchLanes[D]) pause(lane *batch.Queue[*member[D]]) (failures int64) {
+	if failures = l.failures.Add(1); failures > 1 {
+		lane.Pause(backoff.Exponential(int(failures), firstBatchPause, maxBatchPause))
 	}
+	return failures
 }
 
 // summarize reports whether any message of a batch has succeeded, and whether any has a Transient error.
