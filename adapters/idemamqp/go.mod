@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemamqp
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261226230104-a33a152fbd6d
+	github.com/idem-go/idem v0.0.0-20261226231209-aa72af0a9ce4
 	github.com/rabbitmq/amqp091-go v1.16.0
 	github.com/stretchr/testify v1.12.1
 )
