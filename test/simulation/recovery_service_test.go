@@ -261,7 +261,7 @@ func (s *service) takeQuota() bool {
 	if s.Quota && s.quotaFree > s.now()+s.CallTime {
 		return false
 	}
-	s.quotaFree = max(s.quotaFree, s.now()) + s.CallTime*4/5/time.Duration(concurrency)
+	s.quotaFree = max(s.quotaFree, s.now()) + cmp.Or(s.QuotaTime, s.CallTime*4/5/time.Duration(concurrency))
 	return true
 }
 

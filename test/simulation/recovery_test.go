@@ -31,6 +31,7 @@ type load struct {
 	CallTime    time.Duration // of the API that the handler calls
 	RefusalTime time.Duration // 0 is a twentieth of CallTime
 	Quota       bool          // healthy calls of all workers or batches use four fifths of it
+	QuotaTime   time.Duration // sets the Quota to one call in this time
 	Pool        int           // connections to the store, for each replica
 	StoreTime   time.Duration
 
@@ -205,8 +206,19 @@ func TestBatchesComeBackAfterAnOutageOfAnAPIWithAQuota(t *testing.T) {
 	}
 }
 
+// The quota has no room for all the small batches of a steady feed, so some calls are always refused.
+func TestRetriesKeepUpUnderAQuotaThatIsAlwaysUsedUp(t *testing.T) {
+	l := manual(refusals, 5*time.Second)
+	l.Batch.Size, l.Workers, l.MaxUnsettled = 100, 400, 1000
+	l.Interval, l.CallTime, l.RefusalTime = 20*time.Millisecond, 100*time.Millisecond, 20*time.Millisecond
+	l.Quota, l.QuotaTime, l.Failing, l.RecoveryTime = true, 100*time.Millisecond, 100, time.Minute
+	for range 6 { // whether the batches of retries shrink for good depends on jitter
+		assert.GreaterOrEqual(t, l.run(t).overall.done, 0.9*100)
+	}
+}
+
 // Small batches of both kinds can use up the quota between them, which keeps them small for a while.
-// About one run in 3,000 is still slow after two backoffs.
+// That takes bad luck.
 func TestSmallBatchesRarelyUseUpAQuota(t *testing.T) {
 	testkit.Slow(t)
 	l := manual(refusals, 6*time.Second)
