@@ -212,7 +212,7 @@ func TestRetriesKeepUpUnderAQuotaThatIsAlwaysUsedUp(t *testing.T) {
 	l.Batch.Size, l.Workers, l.MaxUnsettled = 100, 400, 1000
 	l.Interval, l.CallTime, l.RefusalTime = 20*time.Millisecond, 100*time.Millisecond, 20*time.Millisecond
 	l.Quota, l.QuotaTime, l.Failing, l.RecoveryTime = true, 100*time.Millisecond, 100, time.Minute
-	for range 6 { // whether the batches of retries shrink for good depends on jitter
+	for range testkit.ByTier(2, 1, 10) { // whether the batches of retries shrink for good depends on jitter
 		assert.GreaterOrEqual(t, l.run(t).overall.done, 0.9*100)
 	}
 }
