@@ -206,6 +206,29 @@ func TestBatchesOfRetriesShrinkAmongMessagesThatAreDownAndGrowAgain(t *testing.T
 	})
 }
 
+func TestInAnOutageABatchOfRetriesHasASecondToFill(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const backoff = 100 * time.Millisecond
+		start := time.Now()
+		var retriedAfter time.Duration
+		s := newBatchScene(2, BatchOptions{Size: 4, Concurrency: 2}, func(_ context.Context, ids []string) error {
+			switch {
+			case time.Since(start) < backoff:
+				return Transient(errBroken)
+			case ids[0] == "0":
+				time.Sleep(5 * time.Second) // the other retry finds this call running
+			default:
+				retriedAfter = time.Since(start)
+			}
+			return nil
+		})
+		s.Backoff = func(int) time.Duration { return backoff }
+		s.consume(t.Context(), t, 8)
+		require.InDelta(t, backoff+time.Second, retriedAfter, float64(5*callTime))
+		require.Len(t, s.settledAs(Ack), 2)
+	})
+}
+
 func TestBatchErrorsGiveEachMessageItsResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newBatchScene(5, BatchOptions{Size: 4}, func(_ context.Context, ids []string) error {
