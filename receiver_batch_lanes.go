@@ -12,6 +12,7 @@ import (
 
 const (
 	batchLinger     = 50 * time.Millisecond
+	batchRefill     = 2 * time.Millisecond
 	firstBatchPause = 5 * time.Millisecond
 	maxBatchPause   = time.Second
 
@@ -42,7 +43,7 @@ type batchLanes[D Delivery] struct {
 func newBatchLanes[D Delivery](size, concurrency int, call func([]*member[D]) []error) *batchLanes[D] {
 	l := &batchLanes[D]{size: size, call: call, aloneCalls: make(semaphore.Semaphore, max(1, concurrency-1))}
 	l.retrySize.Store(int64(size))
-	limits := batch.Limits{Size: size, InFlight: concurrency, Linger: batchLinger}
+	limits := batch.Limits{Size: size, InFlight: concurrency, Linger: batchLinger, Refill: batchRefill}
 	l.fresh = batch.NewQueue(limits, l.runFresh)
 	l.retries = batch.NewRetryQueue(limits, func() int { return int(l.retrySize.Load()) }, (*member[D]).runsAlone, l.runRetries)
 	return l

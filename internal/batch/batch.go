@@ -41,6 +41,11 @@ type Limits struct {
 	// Linger is how long items may wait for their request to fill while another is in flight.
 	// With 0 they wait only while InFlight is reached.
 	Linger time.Duration
+
+	// Refill is how long they may wait once more when InFlight is no longer reached, since the callers
+	// of the request that has ended may call again. Otherwise the few items that have been waiting
+	// would take the free place, and those callers would have to wait for the next.
+	Refill time.Duration
 }
 
 // Batcher combines concurrent calls of [Batcher.Do], oldest first. A call that finds it idle is
@@ -56,6 +61,7 @@ type Batcher[In, Out any] struct {
 	collecting  bool        // a request counts as in flight, but has not taken its calls yet
 	linger      *time.Timer // nil until it is first needed
 	pausedUntil time.Time
+	refillUntil time.Time
 }
 
 // call is one call of Do.
@@ -142,7 +148,7 @@ func (b *Batcher[In, Out]) dispatchLocked() {
 		return
 	}
 	if b.inFlight > 0 && len(b.queue) < b.size(b.queue) {
-		if wait := b.limits.Linger - time.Since(b.queue[0].queuedAt); wait > 0 {
+		if wait := max(b.limits.Linger-time.Since(b.queue[0].queuedAt), time.Until(b.refillUntil)); wait > 0 {
 			b.dispatchAfterLocked(wait)
 			return
 		}
@@ -179,6 +185,9 @@ func (b *Batcher[In, Out]) run() {
 
 	// This comes before the results, so that a caller's next call finds the Batcher idle.
 	b.mu.Lock()
+	if b.inFlight == b.limits.InFlight {
+		b.refillUntil = time.Now().Add(b.limits.Refill)
+	}
 	b.inFlight--
 	b.dispatchLocked()
 	b.mu.Unlock()

@@ -118,6 +118,26 @@ func TestLingerEndsWhileARequestHangs(t *testing.T) {
 	}
 }
 
+func TestRefillKeepsAFreePlaceOnlyWhileAnotherRequestIsInFlight(t *testing.T) {
+	h, ctx := newHarness(t, Limits{Size: 2, InFlight: 2, Refill: time.Hour}), t.Context()
+	firstResult := h.start(ctx, 1)
+	first := h.expect(1)
+	h.start(ctx, 2)
+	second := h.expect(2)
+	h.enqueue(ctx, 3)
+	close(first.release)
+	<-firstResult
+	h.mu.Lock()
+	assert.Equal(t, 1, h.inFlight)
+	h.mu.Unlock()
+	h.start(ctx, 4)
+	full := h.expect(3, 4)
+	h.enqueue(ctx, 5)
+	close(second.release)
+	close(full.release)
+	h.expect(5)
+}
+
 func TestACallersContextAffectsOnlyItsCall(t *testing.T) {
 	h := newHarness(t, Limits{Size: 10})
 	h.start(t.Context(), 1)

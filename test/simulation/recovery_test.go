@@ -2,7 +2,6 @@ package simulation
 
 import (
 	"cmp"
-	"runtime"
 	"slices"
 	"testing"
 	"time"
@@ -235,16 +234,7 @@ func TestSmallBatchesRarelyUseUpAQuota(t *testing.T) {
 	assert.LessOrEqual(t, slow, 6, "of 2,000 runs")
 }
 
-// useOneProcessor is for tests of a backlog's rate. On a second processor, a batch may start while the
-// feed is still refilling the workers. Batches then stay partly filled, which costs about a tenth of the
-// rate on an idle machine, and nothing on a busy one.
-func useOneProcessor(t *testing.T) {
-	before := runtime.GOMAXPROCS(1)
-	t.Cleanup(func() { runtime.GOMAXPROCS(before) })
-}
-
 func TestAFewTransientCallsCostLittleSpeed(t *testing.T) {
-	useOneProcessor(t)
 	for failing, least := range map[int]float64{5: 0.9, 30: 0.84} {
 		l := manual(refusals, 2*time.Minute)
 		l.Failing = failing
@@ -256,7 +246,6 @@ func TestAFewTransientCallsCostLittleSpeed(t *testing.T) {
 }
 
 func TestSlowSuspectsLeaveOtherMessagesMostOfTheTime(t *testing.T) {
-	useOneProcessor(t)
 	batched := manual(slowSuspects, 20*time.Minute)
 	batched.Quarantine, batched.Failing, batched.CallTime = true, 8, 1500*time.Millisecond
 	plain := batched
