@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemamqp
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261226231209-aa72af0a9ce4
+	github.com/idem-go/idem v0.0.0-20261227043154-b4fba89e884a
 	github.com/rabbitmq/amqp091-go v1.16.0
 	github.com/stretchr/testify v1.12.1
 )

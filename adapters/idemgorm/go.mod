@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261226231209-aa72af0a9ce4
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226230106-3cb95fa42120
+	github.com/idem-go/idem v0.0.0-20261227043154-b4fba89e884a
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226231215-b3ce5508dc05
 	gorm.io/gorm v1.31.2
 )
 

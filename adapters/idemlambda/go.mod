@@ -4,7 +4,7 @@ go 1.26
 
 require (
 	github.com/aws/aws-lambda-go v1.55.1
-	github.com/idem-go/idem v0.0.0-20261226231209-aa72af0a9ce4
+	github.com/idem-go/idem v0.0.0-20261227043154-b4fba89e884a
 	github.com/stretchr/testify v1.12.1
 )
 

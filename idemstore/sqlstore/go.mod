@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261226231209-aa72af0a9ce4
+require github.com/idem-go/idem v0.0.0-20261227043154-b4fba89e884a
