@@ -27,6 +27,7 @@ type service struct {
 	waits      []time.Duration // of the healthy orders that were fed during the trouble, until they were done
 	unfinished map[*order]bool // those that are not done yet
 	suspects   int             // good ones that are not done yet
+	downSince  []moment        // of each order that is down
 
 	queue     []*order // of the first replica
 	customers int
@@ -164,10 +165,21 @@ func (s *service) noteFed(at moment, orders ...*order) {
 	waits := false
 	for _, o := range orders {
 		o.fedAt, o.down = at, s.has(someDown) && s.dice.percent(s.Failing)
+		if o.down {
+			s.downSince = append(s.downSince, at)
+		}
 		if waits = o.down || waits && s.Grouped; !waits {
 			s.unfinished[o] = true
 		}
 	}
+}
+
+// dueRetries returns the fewest retries that the backoff has demanded for the orders that are down.
+func (s *service) dueRetries() (n float64) {
+	for _, at := range s.downSince {
+		n += float64((s.now() - at) / cmp.Or(s.LongestBackoff, 30*time.Second))
+	}
+	return n
 }
 
 // healthyWait returns a percentile of the waits of healthy orders, those that still wait included.

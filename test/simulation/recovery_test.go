@@ -118,7 +118,7 @@ func playRecovery(w *world) {
 		w.fail(healthyGoOn, "the last good suspect is done %v after the outage", r.suspects)
 	case r.after.done < 0.8*fed && l.Trouble != suspectsOutage: // the hanging suspect goes on taking its share
 		w.fail(speedReturns, "%.1f messages a second are fed, and %.1f done", fed, r.after.done)
-	case r.overall.calls > factor*max(r.before.calls, fed/float64(max(1, l.Batch.Size))),
+	case r.overall.calls-r.dueRetries > factor*max(r.before.calls, fed/float64(max(1, l.Batch.Size))),
 		r.overall.storeCalls > factor*max(r.before.storeCalls, fed):
 		w.fail(loadBounded, "the rates were %+v, and then %+v", r.before, r.overall)
 	}
@@ -140,6 +140,7 @@ type rates struct {
 
 	median, most, worst time.Duration // healthy messages' wait while some are down: the percentiles 50, 90 and 99
 	suspects            time.Duration // from the end of the trouble until the last good suspect is done
+	dueRetries          float64       // of the overall calls; they grow with the number of messages that the seed takes down
 }
 
 func (l load) play(w *world) (r rates) {
@@ -161,6 +162,7 @@ func (l load) play(w *world) (r rates) {
 	r.during = measure(l.Lasts / 2)
 	r.median, r.most, r.worst = s.healthyWait(50), s.healthyWait(90), s.healthyWait(99)
 	s.troubled = false
+	dueRetries := s.dueRetries()
 	w.note("the trouble is over")
 	// Each suspect stops all other messages for its last run, so the recovery begins after those runs.
 	for ; s.suspects > 0 && r.suspects < time.Hour; r.suspects += time.Second {
@@ -169,6 +171,7 @@ func (l load) play(w *world) (r rates) {
 	w.pause(cmp.Or(l.RecoveryTime, 2*cmp.Or(l.LongestBackoff, 30*time.Second)))
 	r.after = measure(sample)
 	r.overall = s.tally.since(from, w.now()-start)
+	r.dueRetries = dueRetries / (w.now() - start).Seconds()
 	return r
 }
 
