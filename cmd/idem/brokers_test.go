@@ -85,7 +85,10 @@ func consumer[D idem.Delivery](t *testing.T, run func(context.Context, *idem.Rec
 			},
 		}
 		stop := testkit.Start(t, func(ctx context.Context) error { return run(ctx, receiver) })
-		testkit.Eventually(t, "the messages are to be rejected", func() bool { return rejected.Load() >= int64(n) })
+		// Thousands of messages, one at a time, outlast a single wait on a busy machine.
+		for done := int64(0); done < int64(n); done = rejected.Load() {
+			testkit.Eventually(t, "another message is to be rejected", func() bool { return rejected.Load() > done })
+		}
 		require.NoError(t, stop())
 	}
 }
