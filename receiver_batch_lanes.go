@@ -20,6 +20,9 @@ const (
 	// an outage more calls would only prolong it.
 	chanceFailures = 2
 	outageFailures = 8
+
+	// chanceDeficit is the freshDeficit that a few messages that are down can cause.
+	chanceDeficit = 4
 )
 
 // batchLanes decides when the messages of a [Batch] are called, and with which others. New messages
@@ -79,7 +82,8 @@ func (l *batchLanes[D]) inOutage() bool { return l.freshDeficit.Load() > 0 }
 
 // runFresh gives the batches of retries longer to fill in an outage. Otherwise small batches in both
 // lanes could use up a quota, and its refusals would keep them small. New messages must not wait longer
-// themselves, since a larger batch is more likely to have one that is down.
+// themselves, since a larger batch is more likely to have one that is down. For the same reason they
+// don't pause after a few failures, however many retries have failed meanwhile.
 func (l *batchLanes[D]) runFresh(members []*member[D]) {
 	switch succeeded, down := summarize(l.call(members)); {
 	case succeeded:
@@ -87,7 +91,9 @@ func (l *batchLanes[D]) runFresh(members []*member[D]) {
 		l.freshDeficit.Store(max(0, l.freshDeficit.Load()-1))
 	case down:
 		l.freshDeficit.Store(min(l.freshDeficit.Load()+1, outageFailures))
-		l.pause(l.fresh)
+		if failures := l.failures.Add(1); l.freshDeficit.Load() > chanceDeficit {
+			pauseLane(l.fresh, failures)
+		}
 	}
 	if l.inOutage() {
 		l.retries.SetLinger(maxBatchPause)
@@ -106,7 +112,9 @@ func (l *batchLanes[D]) runRetries(members []*member[D]) {
 	case succeeded:
 		l.failures.Store(0)
 	case down && l.inOutage():
-		shrink = l.pause(l.retries) > outageFailures
+		failures := l.failures.Add(1)
+		pauseLane(l.retries, failures)
+		shrink = failures > outageFailures
 	case down && !wasAlone:
 		shrink = l.retryFailures.Add(1) > chanceFailures
 	}
@@ -120,13 +128,12 @@ func (l *batchLanes[D]) runRetries(members []*member[D]) {
 	}
 }
 
-// pause counts a batch that has failed in an outage. Such calls fail quickly, and without a pause they
+// pauseLane follows a batch that has failed in an outage. Such calls fail quickly, and without a pause they
 // would follow each other too fast to fill.
-func (l *batchLanes[D]) pause(lane *batch.Queue[*member[D]]) (failures int64) {
-	if failures = l.failures.Add(1); failures > 1 {
+func pauseLane[D Delivery](lane *batch.Queue[*member[D]], failures int64) {
+	if failures > 1 {
 		lane.Pause(backoff.Exponential(int(failures), firstBatchPause, maxBatchPause))
 	}
-	return failures
 }
 
 // summarize reports whether any message of a batch has succeeded, and whether any has a Transient error.

@@ -229,6 +229,33 @@ func TestInAnOutageABatchOfRetriesHasASecondToFill(t *testing.T) {
 	})
 }
 
+// A long pause would make the next batch large, and so likely to have another message that is down.
+func TestFailedRetriesDoNotPauseNewMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const late = 5 * time.Second // by then, message 0 has failed many retries
+		start := time.Now()
+		var calledAfter time.Duration
+		s := newBatchScene(3, BatchOptions{Size: 4}, func(_ context.Context, ids []string) error {
+			if ids[0] == "2" {
+				calledAfter = time.Since(start)
+			} else if time.Since(start) < 2*late {
+				return Transient(errBroken)
+			}
+			return nil
+		})
+		arrival := map[*delivery]time.Duration{s.deliveries[1]: late, s.deliveries[2]: late + 2*callTime}
+		batch := s.Handle
+		s.Handle = func(ctx context.Context, d *delivery) error {
+			time.Sleep(arrival[d] - time.Since(start))
+			return batch(ctx, d)
+		}
+		s.Backoff = func(int) time.Duration { return callTime }
+		s.consume(t.Context(), t, 3)
+		require.InDelta(t, arrival[s.deliveries[2]], calledAfter, float64(20*time.Millisecond))
+		require.Len(t, s.settledAs(Ack), 3)
+	})
+}
+
 func TestBatchErrorsGiveEachMessageItsResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newBatchScene(5, BatchOptions{Size: 4}, func(_ context.Context, ids []string) error {

@@ -286,7 +286,7 @@ func TestHealthyMessagesDoNotWaitForThoseThatAreDown(t *testing.T) {
 		call, median, worst    time.Duration
 	}{
 		"1 % of 200 a second": {200, 1, 20 * ms, 35 * ms, 250 * ms},
-		"5 % of 50 a second":  {50, 5, 20 * ms, 35 * ms, 1000 * ms},
+		"5 % of 50 a second":  {50, 5, 20 * ms, 35 * ms, 250 * ms},
 		"calls of 100 ms":     {200, 1, 100 * ms, 150 * ms, 8000 * ms},
 	} {
 		t.Run(name, func(t *testing.T) {
