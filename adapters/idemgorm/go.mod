@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261227043154-b4fba89e884a
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261226231215-b3ce5508dc05
+	github.com/idem-go/idem v0.0.0-20261227061041-78c30344aae2
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261227043159-cb006d042ba1
 	gorm.io/gorm v1.31.2
 )
 
