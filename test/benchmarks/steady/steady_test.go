@@ -51,7 +51,7 @@ func TestSteadyState(t *testing.T) {
 			s.fill(100_000)
 			defer s.openSnapshot()()
 			s.deleteClaims(50_000)
-			assert.Less(t, s.emptyPurge().touched, 20.0, "pages of an empty purge")
+			assert.Less(t, s.pagesOfAnEmptyPurge(), 20.0, "pages of an empty purge")
 			assert.Less(t, s.steady(s.inbox, 1000).touched, 2*small.touched, "pages of a message")
 		})
 	}
@@ -179,6 +179,23 @@ func (s *server) emptyPurge() cost {
 		})
 	}
 	return slices.MinFunc(rounds, func(a, b cost) int { return cmp.Compare(a.touched, b.touched) })
+}
+
+// pagesOfAnEmptyPurge doesn't depend on the machine's speed. An idle InnoDB touches 130 pages each
+// second, so its purges are counted one by one. PostgreSQL's counters lag too much for that.
+func (s *server) pagesOfAnEmptyPurge() float64 {
+	if s.driver == "pgx" {
+		return s.emptyPurge().touched
+	}
+	s.settle()
+	pages := make([]float64, 21)
+	for i := range pages {
+		before := s.count()
+		s.purge()
+		pages[i] = s.count().touched - before.touched
+	}
+	slices.Sort(pages)
+	return pages[len(pages)/2]
 }
 
 // purgedToWritten runs BatchInbox at full speed beside a backlog of expired claims.
