@@ -21,7 +21,7 @@ const (
 	chanceFailures = 2
 	outageFailures = 8
 
-	// chanceDeficit is the freshDeficit that a few messages that are down can cause.
+	// New messages don't pause up to this freshDeficit, which a few down messages can cause by chance.
 	chanceDeficit = 4
 )
 

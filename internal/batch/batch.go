@@ -42,9 +42,8 @@ type Limits struct {
 	// With 0 they wait only while InFlight is reached.
 	Linger time.Duration
 
-	// Refill is how long they may wait once more when InFlight is no longer reached, since the callers
-	// of the request that has ended may call again. Otherwise the few items that have been waiting
-	// would take the free place, and those callers would have to wait for the next.
+	// Refill is how long a partial request waits after one of InFlight running requests has ended. The
+	// callers of the ended request may call again, and so fill the partial one.
 	Refill time.Duration
 }
 

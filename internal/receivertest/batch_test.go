@@ -229,6 +229,29 @@ func TestInAnOutageABatchOfRetriesHasASecondToFill(t *testing.T) {
 	})
 }
 
+// arrivingAfter holds each delivery back until its delay has passed, counted from now. It is for
+// synctest, where the sleep takes no real time.
+func arrivingAfter(handle func(context.Context, *delivery) error, deliveries []*delivery, delays ...time.Duration) func(context.Context, *delivery) error {
+	start := time.Now()
+	return func(ctx context.Context, d *delivery) error {
+		time.Sleep(delays[slices.Index(deliveries, d)] - time.Since(start))
+		return handle(ctx, d)
+	}
+}
+
+func TestAPartialBatchWaitsForTheWorkersOfACallThatHasEnded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newBatchScene(4, BatchOptions{Size: 2, Concurrency: 2}, func(context.Context, []string) error {
+			time.Sleep(time.Second) // so that message 2 finds both calls running
+			return nil
+		})
+		const firstCallEnds = time.Second + callTime
+		s.Handle = arrivingAfter(s.Handle, s.deliveries, 0, time.Millisecond, 100*time.Millisecond, firstCallEnds+time.Millisecond)
+		s.consume(t.Context(), t, 4)
+		require.Equal(t, [][]string{{"0"}, {"1"}, {"2", "3"}}, s.calls)
+	})
+}
+
 // A long pause would make the next batch large, and so likely to have another message that is down.
 func TestFailedRetriesDoNotPauseNewMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -243,15 +266,10 @@ func TestFailedRetriesDoNotPauseNewMessages(t *testing.T) {
 			}
 			return nil
 		})
-		arrival := map[*delivery]time.Duration{s.deliveries[1]: late, s.deliveries[2]: late + 2*callTime}
-		batch := s.Handle
-		s.Handle = func(ctx context.Context, d *delivery) error {
-			time.Sleep(arrival[d] - time.Since(start))
-			return batch(ctx, d)
-		}
+		s.Handle = arrivingAfter(s.Handle, s.deliveries, 0, late, late+2*callTime)
 		s.Backoff = func(int) time.Duration { return callTime }
 		s.consume(t.Context(), t, 3)
-		require.InDelta(t, arrival[s.deliveries[2]], calledAfter, float64(20*time.Millisecond))
+		require.InDelta(t, late+2*callTime, calledAfter, float64(20*time.Millisecond))
 		require.Len(t, s.settledAs(Ack), 3)
 	})
 }
