@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261227061041-78c30344aae2
+require github.com/idem-go/idem v0.0.0-20261227070954-4fba9fc65cec
