@@ -33,9 +33,10 @@ help: ## list the targets
 test: modules services $(gotestsum) ## test every module on real servers, with -short
 	$(go-test) -short $(TESTFLAGS) $(or $(PACKAGES),work)
 
+# The timeout is only there to end a hang. It counts for a whole package, which shares the cores with five others.
 .PHONY: test-race
 test-race: services $(gotestsum) ## the same without -short, under the race detector; needs a C compiler
-	$(go-test) -race $(TESTFLAGS) $(or $(PACKAGES),work)
+	$(go-test) -race -timeout 20m $(TESTFLAGS) $(or $(PACKAGES),work)
 
 # Each word is one round of tests, on the servers that + joins.
 SERVERS ?= rabbitmq4+mysql9+redis6+moto+kafka44+nats210 postgres+mysql8+valkey+nats+kafka39

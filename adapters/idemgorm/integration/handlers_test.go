@@ -320,15 +320,16 @@ var handlers = []struct {
 
 func TestAHandlerWorksAsOnThePoolOrCommitsNothing(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
-		s, messages := d.newService(t, gorm.Config{}), testkit.ByTier(3, 200, 200)
-		if d.name == "SQLite" { // the race detector makes it ten times as slow
-			messages = testkit.ByTier(3, 20, 200)
-		}
+		s := d.newService(t, gorm.Config{})
 		for n, h := range handlers {
 			if h.notOn == d.name {
 				continue
 			}
 			t.Run(h.name, func(t *testing.T) {
+				messages := testkit.ByTier(3, 10, 200)
+				if h.byLuck { // only repetition lets the race detector see its goroutines meet
+					messages = testkit.ByTier(3, 200, 200)
+				}
 				prefix := fmt.Sprintf("h%d-", n)
 				ids := s.seed(t, prefix, 2+messages)
 				onPool, failing, inInbox := ids[0], ids[1], ids[2:]
