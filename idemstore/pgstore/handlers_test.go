@@ -239,7 +239,11 @@ func TestOrdinaryHandlers(t *testing.T) {
 			inbox := idemstore.Inbox(runner, "billing", func(ctx context.Context, d *inboxtest.Delivery) error {
 				return h.handle(order{ctx, pool, d.ID})
 			})
-			for i := range testkit.ByTier(10, 200, 200) {
+			messages := testkit.ByTier(10, 10, 200)
+			if h.byLuck { // only repetition lets the race detector see its goroutines meet
+				messages = testkit.ByTier(10, 200, 200)
+			}
+			for i := range messages {
 				id := name + strconv.Itoa(i)
 				switch err := inbox(t.Context(), &inboxtest.Delivery{ID: id}); {
 				case err != nil:
