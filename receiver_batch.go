@@ -82,9 +82,9 @@ func (e BatchErrors) Unwrap() []error {
 //
 // While most batches of new messages fail with Transient errors, calls pause for up to a second, and
 // a batch of retries waits that long to fill. If only some messages fail, such as those of one tenant,
-// new messages go on. But the healthy messages of a failed batch wait for one or more backoffs, and may
-// need a call each, which can use up an API's quota. To avoid that, return Transient for just the
-// affected messages, in BatchErrors.
+// new messages go on as long as most batches succeed. But the healthy messages of a failed batch wait
+// for one or more backoffs, and may need a call each, which can use up an API's quota. To avoid that,
+// return Transient for just the affected messages, in BatchErrors.
 //
 // The context of a call has the values of its first message's, and ends when that of any of its
 // messages does. The failures of such a call use no attempt, unless it had just one message. Each call

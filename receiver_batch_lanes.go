@@ -41,6 +41,7 @@ type batchLanes[D Delivery] struct {
 	// freshDeficit is by how many the failed batches of new messages outnumber those that have succeeded
 	// since, up to outageFailures. One success can't end an outage, since a quota lets some calls through.
 	freshDeficit atomic.Int64
+	outageBegan  atomic.Pointer[time.Time] // stored before freshDeficit rises from 0
 }
 
 func newBatchLanes[D Delivery](size, concurrency int, call func([]*member[D]) []error) *batchLanes[D] {
@@ -90,9 +91,14 @@ func (l *batchLanes[D]) runFresh(members []*member[D]) {
 		l.failures.Store(0)
 		l.freshDeficit.Store(max(0, l.freshDeficit.Load()-1))
 	case down:
-		l.freshDeficit.Store(min(l.freshDeficit.Load()+1, outageFailures))
-		if failures := l.failures.Add(1); l.freshDeficit.Load() > chanceDeficit {
-			pauseLane(l.fresh, failures)
+		deficit := l.freshDeficit.Load() + 1
+		if deficit == 1 {
+			now := time.Now()
+			l.outageBegan.Store(&now)
+		}
+		l.freshDeficit.Store(min(deficit, outageFailures))
+		if failures := l.failures.Add(1); deficit > chanceDeficit {
+			l.pause(l.fresh, failures)
 		}
 	}
 	if l.inOutage() {
@@ -113,7 +119,7 @@ func (l *batchLanes[D]) runRetries(members []*member[D]) {
 		l.failures.Store(0)
 	case down && l.inOutage():
 		failures := l.failures.Add(1)
-		pauseLane(l.retries, failures)
+		l.pause(l.retries, failures)
 		shrink = failures > outageFailures
 	case down && !wasAlone:
 		shrink = l.retryFailures.Add(1) > chanceFailures
@@ -128,11 +134,13 @@ func (l *batchLanes[D]) runRetries(members []*member[D]) {
 	}
 }
 
-// pauseLane follows a batch that has failed in an outage. Such calls fail quickly, and without a pause they
-// would follow each other too fast to fill.
-func pauseLane[D Delivery](lane *batch.Queue[*member[D]], failures int64) {
+// pause follows a batch that has failed in an outage. Such calls fail quickly, and without a pause they
+// would follow each other too fast to fill. A pause is at most about as long as the outage has lasted, since
+// concurrent calls fail many times even in a short one.
+func (l *batchLanes[D]) pause(lane *batch.Queue[*member[D]], failures int64) {
 	if failures > 1 {
-		lane.Pause(backoff.Exponential(int(failures), firstBatchPause, maxBatchPause))
+		longest := min(time.Since(*l.outageBegan.Load()), maxBatchPause)
+		lane.Pause(backoff.Exponential(int(failures), firstBatchPause, longest))
 	}
 }
 

@@ -615,6 +615,27 @@ func TestBatchesDoNotPauseWhileSomeMessagesSucceed(t *testing.T) {
 	}
 }
 
+func TestAShortOutageIsFollowedByAShortPause(t *testing.T) {
+	for _, outage := range []time.Duration{30 * time.Millisecond, 50 * time.Millisecond, 200 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			start := time.Now()
+			var resumedAfter time.Duration
+			var resumed sync.Once
+			s := newBatchScene(400, BatchOptions{Size: 5, Concurrency: 4}, func(context.Context, []string) error {
+				if time.Since(start) < outage {
+					return Transient(errBroken)
+				}
+				resumed.Do(func() { resumedAfter = time.Since(start) })
+				return nil
+			})
+			s.Backoff = func(int) time.Duration { return 2 * time.Second } // so that only new messages can resume
+			s.consume(t.Context(), t, 20)
+			require.Less(t, resumedAfter, 3*outage)
+			require.Len(t, s.settledAs(Ack), 400)
+		})
+	}
+}
+
 func TestBatchesPauseInAnOutage(t *testing.T) {
 	down := Transient(errors.New("the API is down"))
 	for _, first := range []error{down, ErrDuplicate} { // a duplicate says nothing about the API
