@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261227070954-4fba9fc65cec
+require github.com/idem-go/idem v0.0.0-20261227091220-45d26ea8c0fe
