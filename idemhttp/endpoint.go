@@ -13,11 +13,12 @@ import (
 // Endpoint runs the requests to one endpoint once for each idempotency key. Make it
 // with [New].
 type Endpoint struct {
-	runner  idemstore.Runner
-	name    string
-	policy  Policy
-	flights flights
-	warned  sync.Map // the texts of the warnings that were logged
+	runner   idemstore.Runner
+	name     string
+	policy   Policy
+	flights  flights
+	warned   sync.Map // the texts of the warnings that were logged
+	refusals sync.Map // a *refusalCount for each reason
 }
 
 // New returns an endpoint whose work is done by runner.

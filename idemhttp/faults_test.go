@@ -168,3 +168,24 @@ func TestEventOfASuccessHasNoReason(t *testing.T) {
 	assert.Equal(t, 1, s.events[0].Attempt)
 	assert.Zero(t, s.events[1].Attempt)
 }
+
+// While the database is down, each request is refused, and an Error for each buries all other lines.
+func TestAnOutageDoesNotFloodTheLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cause := idemstore.ErrUnavailable
+		s := serve(t, nil, func(s *service) {
+			s.runner = runnerFunc(func(func() ([]byte, error)) (*idemstore.Record, error) { return nil, cause })
+		})
+		for range 250 { // 25 simulated seconds
+			require.Equal(t, refused(503, "store-down"), s.post())
+			time.Sleep(100 * time.Millisecond)
+		}
+		assert.Len(t, s.logs.Lines("request refused"), 3)
+		assert.Len(t, s.logs.Lines("level=ERROR", "reason=store-down", "count=100"), 2)
+		assert.Len(t, s.seen(), 250, "Observe gets each event")
+
+		cause = idemstore.ErrUnknown
+		s.post()
+		assert.Len(t, s.logs.Lines("reason=outcome-unknown", "count=1"), 1, "the flood hides no other reason")
+	})
+}

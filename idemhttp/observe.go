@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/logging"
 )
 
@@ -27,6 +29,27 @@ func (x *exchange) observe(result idem.Result, reason string, err error) {
 func (x *exchange) logError(text string, err error, attrs ...any) {
 	if !errors.Is(err, context.Canceled) {
 		x.log(slog.LevelError, text, append([]any{"error", err}, attrs...)...)
+	}
+}
+
+const refusalLogInterval = 10 * time.Second
+
+// refusalCount counts the requests that were refused for one reason since its last log line.
+type refusalCount struct {
+	unlogged atomic.Int64
+	throttle backoff.Throttle
+}
+
+// logRefusal logs each reason at most once in refusalLogInterval, since an outage refuses every request.
+func (x *exchange) logRefusal(p Problem) {
+	if errors.Is(p.cause, context.Canceled) {
+		return // the client has hung up
+	}
+	entry, _ := x.refusals.LoadOrStore(p.Reason, new(refusalCount))
+	count := entry.(*refusalCount)
+	count.unlogged.Add(1)
+	if count.throttle.Allow(refusalLogInterval) {
+		x.logError("request refused", p.cause, "reason", p.Reason, "count", count.unlogged.Swap(0))
 	}
 }
 

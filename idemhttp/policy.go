@@ -78,6 +78,8 @@ type Policy struct {
 	Observe func(context.Context, idem.Event)
 
 	// Logger gets the warnings and failures that somebody should look at. Default slog.Default().
+	// Refused requests get one line in ten seconds for each reason, with their count since the
+	// previous line.
 	Logger *slog.Logger
 }
 

@@ -142,7 +142,7 @@ func (x *exchange) refuse(p Problem) {
 	}
 	x.policy.Refuse(x.w, x.r, p)
 	if p.cause != nil && p.result == idem.Returned {
-		x.logError("request refused", p.cause, "reason", p.Reason)
+		x.logRefusal(p)
 	}
 	x.observe(p.result, p.Reason, p.cause)
 }
