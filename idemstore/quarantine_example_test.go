@@ -18,7 +18,7 @@ func ExampleQuarantine() {
 	}
 	receiver := &idem.Receiver[*Delivery]{
 		Handle:      idemstore.Quarantine(store, "invoices", render),
-		MaxAttempts: 5,
+		MaxAttempts: 10,
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
 	}

@@ -67,7 +67,7 @@ func serve(ctx context.Context, dsn, orders, billed string) error {
 	b := &billing{orm: orm, events: outbox.Enqueuer(db), topic: billed}
 	receiver := &idemamqp.Receiver{
 		Handle:      idemstore.Inbox(store.InSQLTx(nil), "billing", b.handle, idemstore.WithInboxFingerprint(fingerprint)),
-		MaxAttempts: 5,
+		MaxAttempts: 10, // they last about 50 seconds
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second, // Kubernetes kills a pod after 30 seconds
 	}

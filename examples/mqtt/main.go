@@ -45,7 +45,7 @@ func consume(ctx context.Context, broker string, charge func(ctx context.Context
 	}
 	receiver := &idem.Receiver[*Delivery]{
 		Guard:       guard,
-		MaxAttempts: 5,
+		MaxAttempts: 10, // they last about 50 seconds
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second, // Kubernetes kills a pod after 30 seconds
 		Handle: func(ctx context.Context, d *Delivery) error {

@@ -180,7 +180,7 @@ func TestConsumeChargesABacklogOnceAndRejectsBadOrders(t *testing.T) {
 	charges := make(map[string]int)
 	charge := func(_ context.Context, _, key string) error {
 		if key == "poison" {
-			return errors.New("the provider can't read this order")
+			return idem.WithOutcome(errors.New("the provider can't read this order"), idem.Reject)
 		}
 		mu.Lock()
 		defer mu.Unlock()

@@ -54,7 +54,7 @@ func (s *service) consume(ctx context.Context, handle func(context.Context, *ide
 	const workers = 8
 	receiver := &idemnats.Receiver{
 		Handle:      idemstore.Inbox(s.inTx, s.name, handle, idemstore.WithInboxFingerprint(fingerprint)),
-		MaxAttempts: 5, // then the message goes to the dead-letter stream
+		MaxAttempts: 10, // then the message goes to the dead-letter stream
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
 	}

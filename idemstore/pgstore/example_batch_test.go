@@ -25,7 +25,7 @@ func Example_batchInbox() {
 	batches := idem.BatchOptions{Size: 100, Concurrency: 4}
 	receiver := &idem.Receiver[*Delivery]{
 		Handle:      idemstore.BatchInbox(store.InTx(pgx.TxOptions{}), "billing", billAll, batches),
-		MaxAttempts: 5, // give the adapter a dead-letter queue
+		MaxAttempts: 10, // about 50 seconds; give the adapter a dead-letter queue
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
 	}

@@ -43,7 +43,7 @@ func Example_inbox() {
 	}
 	receiver := &idem.Receiver[*Delivery]{
 		Handle:      idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", bill, idemstore.WithInboxFingerprint(fingerprint)),
-		MaxAttempts: 5, // give the adapter a dead-letter queue
+		MaxAttempts: 10, // about 50 seconds; give the adapter a dead-letter queue
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
 	}

@@ -14,6 +14,8 @@ import (
 	"github.com/idem-go/idem/idemstore"
 )
 
+// Five attempts last 1.5 seconds. They are few because a failing record stops the whole loop, so
+// return an idem.Transient error for each outage.
 const maxAttempts = 5
 
 // Record is a Kafka record.
