@@ -47,6 +47,23 @@ func ExampleDo() {
 	// false <nil>
 }
 
+// deliver handles one delivery, and returns what to tell the broker.
+func deliver(ctx context.Context, guard idem.IdempotencyGuard, id string, handle func() error) idem.Outcome {
+	claim, state := guard.TryBegin(ctx, idem.IDAt(id, "orders"))
+	switch state {
+	case idem.Completed: // a duplicate
+		return idem.Ack
+	case idem.InFlight: // don't ack: the delivery that is running may still fail
+		return idem.Requeue
+	}
+	defer guard.Release(ctx, claim) // no effect after Complete
+	if err := handle(); err != nil {
+		return idem.Requeue
+	}
+	guard.Complete(ctx, claim)
+	return idem.Ack
+}
+
 // A failed delivery releases its claim, so the redelivery runs. The one after that is a duplicate.
 func ExampleGenerational_TryBegin() {
 	guard, err := idem.NewGenerational(
@@ -56,24 +73,8 @@ func ExampleGenerational_TryBegin() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	deliver := func(ctx context.Context, id string, handle func() error) idem.Outcome {
-		claim, state := guard.TryBegin(ctx, idem.IDAt(id, "orders"))
-		switch state {
-		case idem.Completed: // a duplicate
-			return idem.Ack
-		case idem.InFlight: // don't ack: the delivery that is running may still fail
-			return idem.Requeue
-		}
-		defer guard.Release(ctx, claim) // no effect after Complete
-		if err := handle(); err != nil {
-			return idem.Requeue
-		}
-		guard.Complete(ctx, claim)
-		return idem.Ack
-	}
-
 	for _, result := range []error{errors.New("timeout"), nil, nil} {
-		fmt.Println(deliver(context.Background(), "payment-1", func() error {
+		fmt.Println(deliver(context.Background(), guard, "payment-1", func() error {
 			fmt.Print("run, ")
 			return result
 		}))
@@ -156,7 +157,7 @@ func ExampleReceiver() {
 	type Delivery = idem.AutoAck[Payment] // or that of an adapter
 	receiver := &idem.Receiver[*Delivery]{
 		Guard:       guard,
-		MaxAttempts: 5,
+		MaxAttempts: 10,
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
 		Group:       func(d *Delivery) string { return d.Msg().Account },
