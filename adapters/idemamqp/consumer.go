@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,12 +39,18 @@ type consumer struct {
 	alarmWarnings backoff.Throttle
 	streamWarning sync.Once
 	extraRefused  atomic.Bool // the broker limits the consumers of a channel
+	queueGone     atomic.Bool // that has been logged since the latest session
 
 	// Only for the goroutine that calls next.
 	session     *session // nil between connections
 	started     bool     // there has been a session
 	startErrors startErrors
-	errorLogs   map[int]*backoff.Throttle // by reply code
+	errorLogs   map[failureKind]*backoff.Throttle
+}
+
+type failureKind struct {
+	replyCode int
+	level     slog.Level
 }
 
 func newConsumer(stopCtx context.Context, dial dialer, receiver *Receiver, cfg config) *consumer {
@@ -55,7 +62,7 @@ func newConsumer(stopCtx context.Context, dial dialer, receiver *Receiver, cfg c
 		status:      receiver.Status,
 		link:        receiver.NewLink(cfg.queue),
 		deadLetters: newSender(dial, 1),
-		errorLogs:   make(map[int]*backoff.Throttle),
+		errorLogs:   make(map[failureKind]*backoff.Throttle),
 	}
 	c.deadLetters.failFast = cfg.hasDeadLetterExchange() // which works during an alarm
 	c.retry.Link, c.retry.MaxDelay = c.link, maxReconnectDelay
@@ -72,10 +79,14 @@ func (c *consumer) next(ctx context.Context) (*Delivery, error) {
 			return d, nil
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
-		case !c.started && c.startErrors.isFatal(err, time.Now()):
+		case !c.startErrors.isFatal(err, time.Now()): // it passes by itself, as a restart of the broker does
+			c.logFailure(slog.LevelWarn, err)
+		case c.started:
+			c.reportIfGone(err)
+			c.logFailure(slog.LevelError, err)
+		default:
 			return nil, fmt.Errorf("idemamqp: queue %q: %w", c.queue, err)
 		}
-		c.logFailure(err)
 		c.disconnect()
 		c.retry.Failed(ctx, err)
 	}
@@ -88,10 +99,11 @@ func (c *consumer) receive(ctx context.Context) (*Delivery, error) {
 			return nil, err
 		}
 		c.session, c.started = s, true
+		c.queueGone.Store(false)
 		c.log(slog.LevelInfo, "idemamqp: consuming")
 		c.link.Up(ctx)
 		go s.watch()
-		go s.credit.run()
+		go s.manageConsumers()
 		if c.declare { // so it is a quorum queue, which the user may inspect
 			go s.watchLeader(reportInterval, inspectQueue)
 		}
@@ -116,6 +128,11 @@ func (c *consumer) connect(ctx context.Context) (*session, error) {
 		if err := c.prepareQueues(conn, first); err != nil {
 			return err
 		}
+		for _, b := range c.bindings {
+			if err := b.bind(conn, c.queue); err != nil {
+				return fmt.Errorf("WithBinding(%q, %q): %w", b.exchange, b.key, err)
+			}
+		}
 		return s.subscribe()
 	})
 	if err != nil {
@@ -128,6 +145,10 @@ func (c *consumer) connect(ctx context.Context) (*session, error) {
 func (c *consumer) prepareQueues(conn *amqp.Connection, firstConnection bool) error {
 	switch {
 	case c.declare:
+		if !firstConnection {
+			_, err := inspectQueue(conn, c.queue)
+			c.reportIfGone(err)
+		}
 		return declareQueues(conn, c.queue, *c.deadLetterQueue)
 	case c.deadLetterQueue != nil && firstConnection:
 		// Other errors don't tell that the queue is missing: the user may only lack the right to ask.
@@ -136,6 +157,21 @@ func (c *consumer) prepareQueues(conn *amqp.Connection, firstConnection bool) er
 		}
 	}
 	return nil
+}
+
+// reportIfGone logs the loss of the queue, once, if err says that the queue doesn't exist. The reply
+// code alone could also mean a missing exchange, or a queue whose node is down.
+func (c *consumer) reportIfGone(err error) {
+	gone := replyCode(err) == amqp.NotFound && strings.Contains(err.Error(), "NOT_FOUND - no queue")
+	if !gone || c.queueGone.Swap(true) {
+		return
+	}
+	if len(c.bindings) > 0 {
+		c.log(slog.LevelError, "idemamqp: the queue is gone, so messages may be lost")
+		return
+	}
+	c.log(slog.LevelError, "idemamqp: the queue and its bindings are gone, so messages may be lost",
+		"hint", "bind the queue again, or pass WithBinding")
 }
 
 // reportUntil keeps telling the link of err, until it can receive from done.
@@ -151,13 +187,13 @@ func (c *consumer) reportUntil(done <-chan struct{}, err error) {
 }
 
 // logFailure logs each kind of failure at a bounded rate, so that a new kind shows at once.
-func (c *consumer) logFailure(err error) {
-	code := replyCode(err)
-	if c.errorLogs[code] == nil {
-		c.errorLogs[code] = new(backoff.Throttle)
+func (c *consumer) logFailure(level slog.Level, err error) {
+	kind := failureKind{replyCode(err), level}
+	if c.errorLogs[kind] == nil {
+		c.errorLogs[kind] = new(backoff.Throttle)
 	}
-	if c.errorLogs[code].Allow(adapter.LogInterval) {
-		c.log(slog.LevelError, "idemamqp: not consuming, will connect again", "error", err)
+	if c.errorLogs[kind].Allow(adapter.LogInterval) {
+		c.log(level, "idemamqp: not consuming, will connect again", "error", err)
 	}
 }
 

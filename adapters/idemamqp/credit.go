@@ -15,18 +15,17 @@ import (
 // are too near the delivery limit to be requeued.
 //
 // The prefetch of a running consumer can't be changed, so credit adds consumers to the channel.
-// The first one always stays. Cancelling it would delete an auto-delete queue, and hand a
+// The first one stays until the stop. Cancelling it would delete an auto-delete queue, and hand a
 // single-active queue to its standby.
 type credit struct {
 	session *session
 	extra   atomic.Int64  // the prefetch of all extra consumers
-	changed chan struct{} // wakes run
-	stopped chan struct{} // closed when run has returned
+	changed chan struct{} // asks for adjust
 
 	mu   sync.Mutex        // protects kept
 	kept map[uint64]string // the consumer tag of each kept message, by delivery tag
 
-	// Only for run, and for others after it has returned.
+	// Only for manageConsumers, and for others after it has returned.
 	consumers []extraConsumer
 	started   int // how many there have been
 }
@@ -37,7 +36,7 @@ type extraConsumer struct {
 }
 
 func newCredit(s *session) *credit {
-	return &credit{session: s, changed: make(chan struct{}, 1), stopped: make(chan struct{}), kept: make(map[uint64]string)}
+	return &credit{session: s, changed: make(chan struct{}, 1), kept: make(map[uint64]string)}
 }
 
 // total returns how many unsettled messages the broker allows the session.
@@ -61,22 +60,6 @@ func (c *credit) wake() {
 	select {
 	case c.changed <- struct{}{}:
 	default:
-	}
-}
-
-// run adds and cancels consumers until the session ends.
-func (c *credit) run() {
-	defer close(c.stopped)
-	for {
-		select {
-		case <-c.changed:
-		case <-c.session.closing:
-			return
-		}
-		if err := c.adjust(); err != nil {
-			c.session.end(err)
-			return
-		}
 	}
 }
 
@@ -127,7 +110,7 @@ func (c *credit) grow() error {
 	}
 	c.started++
 	tag := consumerTag + "-" + strconv.Itoa(c.started)
-	msgs, err := c.session.consume(tag, prefetch)
+	msgs, err := c.session.consume(tag, prefetch, nil)
 	if replyCode(err) == amqp.NotAllowed { // this has closed the connection, which costs each message a delivery
 		owner.extraRefused.Store(true)
 		owner.log(slog.LevelWarn, "idemamqp: the broker refuses another consumer, so the prefetch won't grow", "error", err)
@@ -149,9 +132,8 @@ func (c *credit) cancel(i int) error {
 	return c.session.channel.Cancel(extra.tag, false)
 }
 
-// stop cancels the extra consumers of a session that is closing, and reports whether it ever had one.
+// stop cancels the extra consumers for good, and reports whether there has ever been one.
 func (c *credit) stop() (grown bool, err error) {
-	<-c.stopped
 	for len(c.consumers) > 0 && err == nil {
 		err = c.cancel(0)
 	}

@@ -40,15 +40,19 @@ func declareQueues(conn *amqp.Connection, queue, deadLetters string) error {
 	if err := declareQueue(conn, deadLetters, deadLetterQueueArgs()); err != nil {
 		return err
 	}
-	// These arguments can never change: RabbitMQ would refuse them for the queues that exist.
-	return declareQueue(conn, queue, amqp.Table{
+	return declareQueue(conn, queue, queueArgs(deadLetters))
+}
+
+// queueArgs can never change: RabbitMQ would refuse them for the queues that exist.
+func queueArgs(deadLetters string) amqp.Table {
+	return amqp.Table{
 		"x-queue-type":              "quorum",
 		"x-delivery-limit":          unreachableLimit,
 		"x-dead-letter-exchange":    "",
 		"x-dead-letter-routing-key": deadLetters,
 		"x-dead-letter-strategy":    "at-least-once",
 		"x-overflow":                "reject-publish", // at-least-once requires it
-	})
+	}
 }
 
 func deadLetterQueueArgs() amqp.Table {
@@ -75,4 +79,24 @@ func checkQueuePair(queue, deadLetters string) error {
 		return fmt.Errorf("the queue is %q and the dead-letter queue %q; they must differ, and not be empty", queue, deadLetters)
 	}
 	return errors.Join(checkShortString("the queue", queue), checkShortString("the dead-letter queue", deadLetters))
+}
+
+// binding routes the messages of an exchange that match a key to a queue.
+type binding struct{ exchange, key string }
+
+func (b binding) check() error {
+	if b.exchange == "" {
+		return errors.New("the exchange must have a name, since the default exchange takes no bindings")
+	}
+	return errors.Join(checkShortString("the exchange", b.exchange), checkShortString("the key", b.key))
+}
+
+// bind uses a channel of its own, which a refusal closes.
+func (b binding) bind(conn *amqp.Connection, queue string) error {
+	ch, err := conn.Channel()
+	if err != nil {
+		return err
+	}
+	defer ch.Close()
+	return ch.QueueBind(queue, b.key, b.exchange, false, nil)
 }

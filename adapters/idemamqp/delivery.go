@@ -3,6 +3,7 @@ package idemamqp
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/idem-go/idem"
@@ -17,6 +18,7 @@ type Delivery struct {
 	id           idFunc   // nil: the MessageId
 	session      *session // nil: from NewDelivery
 	redeliveries int
+	hasRun       atomic.Bool
 	settlement   adapter.Settlement
 }
 
@@ -134,7 +136,10 @@ func (d *Delivery) BrokerDeadLetters() (enabled, onNextRequeue bool) {
 }
 
 // BeginRun is for the Receiver. It returns true.
-func (d *Delivery) BeginRun() bool { return true }
+func (d *Delivery) BeginRun() bool {
+	d.hasRun.Store(true)
+	return true
+}
 
 // EndRun is for the Receiver. A message that is still unsettled after a run, and can't be
 // requeued, stops counting towards the default prefetch.

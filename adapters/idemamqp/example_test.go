@@ -22,7 +22,7 @@ func consume(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	receiver := &idemamqp.Receiver{Guard: guard, Handle: handle, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
+	receiver := &idemamqp.Receiver{Guard: guard, Handle: handle, MaxAttempts: 10, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 	return idemamqp.Run(ctx, dial, "orders", receiver, 16, idemamqp.WithDeclare()) // until ctx ends
 }
 

@@ -27,8 +27,8 @@
 // # Alarms and dead nodes
 //
 // A memory or disk alarm blocks publishing, which can delay dead letters or write some twice. If a node
-// of a cluster dies while Run is stopping on it, a quorum queue can keep the prefetched messages until
-// that node is back.
+// of a cluster dies while Run is stopping on it, a quorum queue can keep the unsettled messages until
+// that node is back. With [WithHandover] or [WithDeclare], that holds from the end of Run's context on.
 package idemamqp
 
 import (
@@ -44,20 +44,23 @@ type Receiver = idem.Receiver[*Delivery]
 
 // Run consumes a queue, with up to the given number of handlers at once, until ctx ends. Then
 // it waits until the running handlers have ended or Receiver.Drain is over, gives the broker up to
-// ten seconds to take the last acks and close the connection, and returns nil.
+// ten seconds to take the last acks and close the connection, and returns nil. See [WithHandover]
+// for the messages that arrive meanwhile.
 //
 // It calls dial for each connection. If the queue may be missing, pass [WithDeclare], or let dial
 // declare it.
 //
 // When the connection or the channel is closed, or the broker cancels the consumer, Run logs
-// the reason at Error, at a bounded rate, and dials again after 100 ms, and then after twice as long
+// the reason at a bounded rate, and dials again after 100 ms, and then after twice as long
 // each time, up to about 30 seconds. It waits in the same way for a broker that can't be reached
-// yet. Meanwhile the Receiver's Status is not Consuming.
+// yet. Meanwhile the Receiver's Status is not Consuming. A lost connection or a restart of the broker
+// is logged at Warn. A wrong configuration, a cancelled consumer and a queue that is gone are logged at
+// Error.
 //
 // Until it has consumed for the first time, Run returns an error that only a change of the
-// configuration can fix: a wrong password, a missing queue or virtual host, a queue that exists with
-// other arguments, a malformed URL. Later it tries again after such an error too, since somebody
-// may be at work on the broker.
+// configuration can fix: a wrong password, a missing queue, exchange or virtual host, a queue that
+// exists with other arguments, a malformed URL. Later it tries again after such an error too, since
+// somebody may be at work on the broker.
 //
 // dial must return a new connection each time, with a nil amqp.Config.Recovery. Don't publish on
 // that connection: during a memory or disk alarm, RabbitMQ blocks connections that publish, and

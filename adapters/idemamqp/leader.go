@@ -27,7 +27,7 @@ func (s *session) watchLeader(interval time.Duration, inspect func(*amqp.Connect
 			leaderless = err == nil && state.Consumers == 0
 		}
 		switch {
-		case s.isLost():
+		case s.isLost(), s.handedOver.Load(): // after a handover the queue may have no consumer
 			return
 		case leaderless:
 			failures++

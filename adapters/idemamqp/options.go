@@ -33,7 +33,7 @@ const NoDeliveryLimit = -1
 // transient.
 //
 // When failing messages fill the prefetch, nothing else arrives. With a prefetch of 160 and MaxAttempts
-// of 5, that takes 100 poison messages a second. With MaxAttempts of 30, it takes 15 a minute.
+// of 10, that takes 3 poison messages a second. With MaxAttempts of 30, it takes 15 a minute.
 func WithPrefetch(n int) Option { return func(c *config) { c.prefetch, c.fixedPrefetch = n, true } }
 
 // WithID sets the function that returns the id of a message. The default is its MessageId.
@@ -66,8 +66,31 @@ func WithIDFrom(read idemid.Func) Option {
 
 // WithDeclare makes Run declare its queue on each connection, as [DeclareQueue] does. It changes the
 // defaults of two options: [WithDeadLetterQueue] to the queue's name with ".dead", and
-// [WithDeliveryLimit] to [NoDeliveryLimit].
-func WithDeclare() Option { return func(c *config) { c.declare = true } }
+// [WithDeliveryLimit] to [NoDeliveryLimit]. It includes [WithHandover].
+func WithDeclare() Option { return func(c *config) { c.declare, c.handover = true, true } }
+
+// WithBinding makes Run bind its queue to an exchange with a key, on each connection. It may be given
+// several times, with or without [WithDeclare]. It declares no exchange, so let dial do that.
+//
+// Run never removes a binding. After you change a key, unbind the old one yourself.
+func WithBinding(exchange, key string) Option {
+	return func(c *config) { c.bindings = append(c.bindings, binding{exchange, key}) }
+}
+
+// WithHandover makes Run leave the queue to other replicas as soon as its context ends. It cancels its
+// consumer and requeues the messages that haven't run. Without it, a stopping Run keeps taking
+// messages, and holds them until its last handler has ended.
+//
+// Don't use it on these queues:
+//   - An auto-delete queue, which the last cancel deletes with its messages.
+//   - A stream, which refuses the requeue and closes the connection.
+//   - A queue with a single active consumer, whose successor would run beside the old handlers.
+//
+// It has no effect with one worker or Receiver.Group, since the successor must then wait. Messages that
+// have failed go back only when Run returns. A stop counts as one delivery of each requeued message,
+// and one message of the queue may count another. If the queue expires when it is unused, that time
+// begins at the cancel.
+func WithHandover() Option { return func(c *config) { c.handover = true } }
 
 // WithDeadLetterQueue makes Reject publish the message to a queue, with the headers idem-origin
 // and idem-error, and ack it once the broker has confirmed that. The queue must exist, unless
@@ -127,6 +150,8 @@ type config struct {
 	maxCredit         int    // what the prefetch may grow to
 	id                idFunc // nil: the MessageId
 	declare           bool
+	bindings          []binding
+	handover          bool
 	deadLetterQueue   *string // nil: the queue's dead-letter exchange
 	deliveryLimit     *int    // nil: unknown
 	brokerDeadLetters bool
@@ -144,6 +169,7 @@ func newConfig(queue string, receiver *Receiver, workers int, opts []Option) (co
 	for _, opt := range opts {
 		opt(&c)
 	}
+	c.handover = c.handover && !c.ordered
 	if c.declare && c.deadLetterQueue == nil {
 		WithDeadLetterQueue(queue + deadLetterSuffix)(&c)
 	}
@@ -171,6 +197,11 @@ func (c *config) validate() error {
 	}
 	if limit := c.deliveryLimit; limit != nil && *limit < 1 && *limit != NoDeliveryLimit {
 		return fmt.Errorf("idemamqp.WithDeliveryLimit(%d): must be at least 1, or NoDeliveryLimit", *limit)
+	}
+	for _, b := range c.bindings {
+		if err := b.check(); err != nil {
+			return fmt.Errorf("idemamqp.WithBinding(%q, %q): %w", b.exchange, b.key, err)
+		}
 	}
 	err := checkShortString("the queue", c.queue)
 	if c.deadLetterQueue != nil {

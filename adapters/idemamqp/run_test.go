@@ -17,14 +17,16 @@ import (
 func TestRunRefusesBadArguments(t *testing.T) {
 	ctx, r := t.Context(), newBooks(t, succeed).Receiver
 	for text, err := range map[string]error{
-		"needs dial":              Run(ctx, nil, "orders", r, 1),
-		`a queue, which is ""`:    Run(ctx, dial, "", r, 1),
-		"and a receiver":          Run(ctx, dial, "orders", nil, 1),
-		"must be from 1 to 65535": Run(ctx, dial, "orders", r, 1, WithPrefetch(0)),
-		"WithDeliveryLimit(0)":    Run(ctx, dial, "orders", r, 1, WithDeliveryLimit(0)),
-		"they must differ":        Run(ctx, dial, "orders", r, 1, WithDeadLetterQueue("orders")),
-		"has 256 bytes":           Run(ctx, dial, strings.Repeat("q", 251), r, 1, WithDeclare()),
-		"WithPrefetch(65536)":     Run(ctx, dial, "orders", r, 1, WithPrefetch(65_536)),
+		"needs dial":               Run(ctx, nil, "orders", r, 1),
+		`a queue, which is ""`:     Run(ctx, dial, "", r, 1),
+		"and a receiver":           Run(ctx, dial, "orders", nil, 1),
+		"must be from 1 to 65535":  Run(ctx, dial, "orders", r, 1, WithPrefetch(0)),
+		"WithDeliveryLimit(0)":     Run(ctx, dial, "orders", r, 1, WithDeliveryLimit(0)),
+		"they must differ":         Run(ctx, dial, "orders", r, 1, WithDeadLetterQueue("orders")),
+		"has 256 bytes":            Run(ctx, dial, strings.Repeat("q", 251), r, 1, WithDeclare()),
+		`WithBinding("", "key")`:   Run(ctx, dial, "orders", r, 1, WithBinding("", "key")),
+		"the key that starts with": Run(ctx, dial, "orders", r, 1, WithBinding("events", strings.Repeat("k", 256))),
+		"WithPrefetch(65536)":      Run(ctx, dial, "orders", r, 1, WithPrefetch(65_536)),
 	} {
 		assert.ErrorIs(t, err, idem.ErrInvalidOption)
 		assert.ErrorContains(t, err, text)
@@ -109,12 +111,35 @@ func TestRunGoesOnWhenTheQueueWasDeleted(t *testing.T) {
 		testkit.Eventually(q, "message handled", b.has(b.handled, 1))
 		_, err := q.QueueDelete(q.name, false, false, false)
 		require.NoError(t, err)
-		b.log.Await(t, "the broker has cancelled the consumer")
+		b.log.Await(t, "level=ERROR", "the broker has cancelled the consumer")
+		b.log.Await(t, "level=ERROR", "its bindings are gone, so messages may be lost")
 		b.log.Await(t, "NOT_FOUND")
 		q.declare(kind)
 		q.publish("b")
 		testkit.Eventually(q, "message handled", b.has(b.handled, 2))
 	}
+}
+
+func TestADeletedQueueIsReportedAndBoundAgain(t *testing.T) {
+	t.Parallel()
+	q, b := newBareQueue(t), newBooks(t, succeed)
+	proxy, dial := proxied(t)
+	q.run(b.Receiver, dial, WithDeclare(), WithBinding("amq.topic", q.name+".paid.*"), WithBinding("amq.direct", q.name))
+	awaitSession := func(n int) {
+		testkit.Eventually(q, "consumer", func() bool { return len(b.log.Lines("idemamqp: consuming")) == n })
+	}
+	awaitSession(1)
+	proxy.Cut()
+	awaitSession(2)
+	assert.Empty(t, b.log.Lines("level=ERROR"), "a lost connection is only a warning")
+	for round := range 2 {
+		q.remove(q.name)
+		awaitSession(3 + round)
+		assert.Len(t, b.log.Lines("level=ERROR", "the queue is gone, so messages may be lost"), 1+round)
+	}
+	q.send("amq.topic", q.name+".paid.eu", withIDs(ids(9)...)...)
+	q.send("amq.direct", q.name, withIDs("direct")...)
+	testkit.Eventually(q, "all handled", b.has(b.handled, 10))
 }
 
 func TestRunGoesOnWhenTheBrokerHasClosedTheChannel(t *testing.T) {

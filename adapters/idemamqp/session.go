@@ -34,6 +34,10 @@ type session struct {
 	closing    chan struct{} // closed when close is called
 	watched    chan struct{} // closed when watch has returned
 	received   atomic.Int64
+
+	managed    chan struct{}  // closed when manageConsumers has returned
+	returned   chan *Delivery // from the stopping Receiver, for handOver
+	handedOver atomic.Bool    // set before handOver cancels the consumers
 }
 
 func newSession(c *consumer, conn *amqp.Connection) *session {
@@ -44,6 +48,8 @@ func newSession(c *consumer, conn *amqp.Connection) *session {
 		deliveries: make(chan *Delivery, c.maxCredit),
 		closing:    make(chan struct{}),
 		watched:    make(chan struct{}),
+		managed:    make(chan struct{}),
+		returned:   make(chan *Delivery, c.maxCredit),
 	}
 	s.credit = newCredit(s)
 	s.life, s.end = context.WithCancelCause(context.Background())
@@ -60,15 +66,15 @@ func (s *session) subscribe() (err error) {
 	s.channelClosed = s.channel.NotifyClose(make(chan *amqp.Error, 1))
 	maxConsumers := s.consumer.maxCredit/s.consumer.prefetch + 1
 	s.cancelled = s.channel.NotifyCancel(make(chan string, maxConsumers))
-	s.msgs, err = s.consume(consumerTag, s.consumer.prefetch)
+	s.msgs, err = s.consume(consumerTag, s.consumer.prefetch, nil)
 	return err
 }
 
-func (s *session) consume(tag string, prefetch int) (<-chan amqp.Delivery, error) {
+func (s *session) consume(tag string, prefetch int, args amqp.Table) (<-chan amqp.Delivery, error) {
 	if err := s.channel.Qos(prefetch, 0, false); err != nil {
 		return nil, err
 	}
-	return s.channel.Consume(s.consumer.queue, tag, false, false, false, false, nil)
+	return s.channel.Consume(s.consumer.queue, tag, false, false, false, false, args)
 }
 
 // watch sees each message and the end of the session as they come. next can't do that, since it
@@ -85,15 +91,23 @@ func (s *session) watch() {
 	}
 }
 
-// read takes messages from the client, and returns the reason why there are no more.
+// read takes messages from the client, and returns the reason why the session has ended.
 func (s *session) read() error {
+	msgs := s.msgs
+	var channelClosed <-chan *amqp.Error
 	for {
 		select {
-		case msg, ok := <-s.msgs:
-			if !ok {
+		case msg, ok := <-msgs:
+			switch {
+			case ok:
+				s.accept(msg)
+			case s.handedOver.Load() && len(s.cancelled) == 0: // the running messages can still be settled
+				msgs, channelClosed = nil, s.channelClosed
+			default:
 				return s.whyEnded()
 			}
-			s.accept(msg)
+		case reason := <-channelClosed:
+			return orClosed(reason)
 		case reason := <-s.connClosed: // while a write is blocked, the client doesn't close msgs
 			return orClosed(reason)
 		case <-s.life.Done():
@@ -175,14 +189,20 @@ func (s *session) settle(d *Delivery, x settlement) error {
 	case s.isClosed():
 		return amqp.ErrClosed
 	case x.outcome == idem.Requeue && s.consumer.stopCtx.Err() != nil:
-		return nil // the channel is about to be closed, which requeues all at once, in order
+		s.requeueAtStop(d)
+	default:
+		s.write(d, x)
 	}
+	return nil
+}
+
+// write tells the broker of a settlement, in the background.
+func (s *session) write(d *Delivery, x settlement) {
 	s.settler.add(x)
 	s.limit.settled(d, x.outcome)
 	if d.Last() {
 		s.credit.settled(&d.msg)
 	}
-	return nil
 }
 
 // isClosed reports whether nothing can be settled any more.

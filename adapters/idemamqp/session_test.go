@@ -16,14 +16,20 @@ import (
 
 // stopAfterABurst takes n messages, acks all but the first and stops. Without the first, the acks
 // can't be sent as one. So the queue lags, and the broker's channel holds most of them back.
-func (q *queue) stopAfterABurst(n int, ordered bool) {
+func (q *queue) stopAfterABurst(n int, ordered, handover bool) {
 	c := q.consumer(newBooks(q, nil).Receiver, WithPrefetch(n))
-	c.ordered = ordered
+	ctx, stop := context.WithCancel(q.Context())
+	defer stop()
+	c.stopCtx, c.ordered, c.handover = ctx, ordered, handover
 	var taken []*Delivery
 	for range n {
 		d, err := c.next(q.Context())
 		require.NoError(q, err)
 		taken = append(taken, d)
+	}
+	if handover {
+		stop()
+		testkit.Receive(q, "the cancel", c.session.msgs)
 	}
 	for _, d := range taken[1:] {
 		require.NoError(q, d.Ack(q.Context()))
@@ -33,14 +39,14 @@ func (q *queue) stopAfterABurst(n int, ordered bool) {
 
 func TestACleanStopLosesNoAckOfAQuorumQueue(t *testing.T) {
 	t.Parallel()
-	for _, ordered := range []bool{false, true} {
-		for _, singleActive := range []bool{false, true} {
-			q := newQueueWith(t, amqp.Table{"x-queue-type": "quorum", "x-single-active-consumer": singleActive})
-			q.publish(ids(300)...)
-			q.stopAfterABurst(300, ordered)
-			testkit.Eventually(q, "requeue", func() bool { return q.state(q.name).Messages > 0 })
-			assert.Equal(t, 1, q.state(q.name).Messages, "ordered: %v, single active: %v", ordered, singleActive)
-		}
+	for _, test := range []struct{ ordered, singleActive, handover bool }{
+		{}, {ordered: true}, {singleActive: true}, {ordered: true, singleActive: true}, {handover: true},
+	} {
+		q := newQueueWith(t, amqp.Table{"x-queue-type": "quorum", "x-single-active-consumer": test.singleActive})
+		q.publish(ids(300)...)
+		q.stopAfterABurst(300, test.ordered, test.handover)
+		testkit.Eventually(q, "requeue", func() bool { return q.state(q.name).Messages > 0 })
+		assert.Equal(t, 1, q.state(q.name).Messages, "%+v", test)
 	}
 }
 
@@ -50,7 +56,7 @@ func TestACleanStopKeepsTheOrderOfABacklog(t *testing.T) {
 		for _, burst := range []int{10, 80, 200} {
 			all := ids(burst + 100)
 			q.publish(all...)
-			q.stopAfterABurst(burst, true)
+			q.stopAfterABurst(burst, true, false)
 			want := append(all[:1], all[burst:]...)
 			q.holds(q.name, len(want))
 			c := q.consumer(newBooks(t, nil).Receiver, WithPrefetch(len(want)))

@@ -22,6 +22,7 @@ type settler struct {
 	// Only for the goroutine. Tags count from 1.
 	missing uint64          // the first tag that isn't settled
 	settled map[uint64]bool // those after it that are
+	removed bool            // a message was acked or rejected; may be read after stop
 }
 
 type settlement struct {
@@ -93,6 +94,7 @@ func (s *settler) send(todo []settlement) {
 	var acks []uint64
 	for _, x := range todo {
 		s.settled[x.tag] = true
+		s.removed = s.removed || x.outcome != idem.Requeue
 		switch requeue := x.outcome == idem.Requeue; {
 		case x.outcome == idem.Ack:
 			acks = append(acks, x.tag)

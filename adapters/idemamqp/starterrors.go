@@ -19,7 +19,7 @@ const loginPatience = 2500 * time.Millisecond
 // passingReasons mark refusals that have the code of a wrong configuration, but end by themselves.
 var passingReasons = []string{" is down", " due to timeout", " is stopped by supervisor", "connection limit ("}
 
-// startErrors sorts the errors that come before the first session.
+// startErrors sorts the errors that keep a session from starting.
 type startErrors struct {
 	loginFailing time.Time // since when every attempt has ended at the login
 }

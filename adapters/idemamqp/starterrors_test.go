@@ -91,4 +91,5 @@ func TestRunChecksItsQueuesAtTheStart(t *testing.T) {
 	r := newBooks(t, succeed).Receiver
 	assert.ErrorContains(t, Run(ctx, dial, q.name, r, 1, WithDeadLetterQueue(q.dead)), "no queue '"+q.dead)
 	assert.ErrorContains(t, Run(ctx, dial, q.name, r, 1, WithDeclare()), "inequivalent arg")
+	assert.ErrorContains(t, Run(ctx, dial, q.name, r, 1, WithBinding(q.name, "key")), "no exchange '"+q.name)
 }

@@ -44,12 +44,17 @@ func (s *session) close() {
 // Where order matters, the consumer must stay: with x-single-active-consumer, which a client can't
 // see, its successor would get later messages before ours are requeued.
 func (s *session) flush() error {
+	<-s.managed
 	settled := s.settler.stop()
 	grown, err := s.credit.stop()
 	if err != nil {
 		return err
 	}
 	switch {
+	case s.handedOver.Load(): // no consumer is left to cancel
+		if s.settler.removed {
+			err = s.cancelStandIn()
+		}
 	case !s.consumer.ordered || grown || s.isLost():
 		err = s.channel.Cancel(consumerTag, false)
 	case settled > 0 && !s.awaitRefill(settled):
@@ -81,14 +86,21 @@ func (s *session) awaitRefill(settled int64) bool {
 	return false
 }
 
-// cancelStandIn starts a second consumer, only to cancel it. It gets no message while the real one
-// has room.
+// cancelStandIn starts another consumer, only to cancel it. It gets at most one message, and none
+// while a real consumer has room.
 func (s *session) cancelStandIn() error {
 	lowestPriority := amqp.Table{"x-priority": int32(math.MinInt32)}
-	if _, err := s.channel.Consume(s.consumer.queue, standInTag, false, false, false, false, lowestPriority); err != nil {
+	msgs, err := s.consume(standInTag, 1, lowestPriority)
+	if err != nil {
 		return err
 	}
-	return s.channel.Cancel(standInTag, false)
+	if err := s.channel.Cancel(standInTag, false); err != nil {
+		return err
+	}
+	for msg := range msgs {
+		s.accept(msg) // for the delivery limit's log
+	}
+	return nil
 }
 
 func isStreamRefusal(err error) bool {
