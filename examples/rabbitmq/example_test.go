@@ -24,7 +24,7 @@ func consumeAsInREADME(ctx context.Context, pool *pgxpool.Pool, queue string, de
 	receiver := &idemamqp.Receiver{
 		Handle: idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", handle,
 			idemstore.WithInboxFingerprint(accountAndAmount)), // rejects a reused id
-		MaxAttempts: 5, // then the message goes to the dead-letter queue
+		MaxAttempts: 10, // then the message goes to the dead-letter queue
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
 	}

@@ -1,8 +1,8 @@
-// Rabbitmq charges customers for orders from a RabbitMQ queue, on any number of replicas. It is
+// Rabbitmq charges customers for orders from a topic exchange, on any number of replicas. It is
 // meant to be copied: put your own payment provider into charge.
 //
 //	go run ./examples/rabbitmq             charges for the orders that come; start three of it
-//	go run ./examples/rabbitmq publish 20  sends 20 orders, each of them twice
+//	go run ./examples/rabbitmq publish 20  then sends 20 orders, each of them twice
 //	go run ./examples/rabbitmq redrive     moves the dead letters back
 //
 // It needs RabbitMQ and PostgreSQL: scripts/services up finds or starts them. PROBE_ADDR is where it
@@ -35,26 +35,29 @@ var (
 	probeAddr   = cmp.Or(os.Getenv("PROBE_ADDR"), "127.0.0.1:0")
 )
 
-const chargeTimeout = 10 * time.Second
+const (
+	exchange      = "example.shop"
+	chargeTimeout = 10 * time.Second
+)
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := run(ctx, "example.billing", os.Args[1:]); err != nil {
+	if err := run(ctx, "example.billing", "order.paid", os.Args[1:]); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(ctx context.Context, queue string, args []string) error {
+func run(ctx context.Context, queue, topic string, args []string) error {
 	switch {
 	case len(args) == 0:
-		return consume(ctx, postgresDSN, queue, charge)
+		return consume(ctx, postgresDSN, queue, topic, charge)
 	case len(args) == 2 && args[0] == "publish":
 		orders, err := strconv.Atoi(args[1])
 		if err != nil {
 			return fmt.Errorf("the number of orders: %w", err)
 		}
-		return publish(ctx, queue, orders)
+		return publish(ctx, topic, orders)
 	case len(args) == 1 && args[0] == "redrive":
 		moved, err := idemamqp.Redrive(ctx, dial, queue+".dead", queue)
 		log.Printf("moved %d dead letters", moved)
@@ -63,10 +66,30 @@ func run(ctx context.Context, queue string, args []string) error {
 	return errors.New("usage: rabbitmq [publish N | redrive]")
 }
 
-func dial() (*amqp.Connection, error) { return amqp.Dial(amqpURL) }
+// dial connects, and declares the exchange. Run declares the queue and binds it.
+func dial() (*amqp.Connection, error) {
+	conn, err := amqp.Dial(amqpURL)
+	if err != nil {
+		return nil, err
+	}
+	if err := declareExchange(conn); err != nil {
+		_ = conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
 
-// consume charges for the orders of a queue until ctx ends.
-func consume(ctx context.Context, dsn, queue string, charge func(ctx context.Context, order, key string) error) error {
+func declareExchange(conn *amqp.Connection) error {
+	ch, err := conn.Channel()
+	if err != nil {
+		return err
+	}
+	defer ch.Close()
+	return ch.ExchangeDeclare(exchange, amqp.ExchangeTopic, true, false, false, false, nil)
+}
+
+// consume charges for the orders of a topic until ctx ends.
+func consume(ctx context.Context, dsn, queue, topic string, charge func(ctx context.Context, order, key string) error) error {
 	pool, err := pgxpool.New(ctx, dsn) // for the guard alone; Redis could lose the claims of payments
 	if err != nil {
 		return err
@@ -83,7 +106,7 @@ func consume(ctx context.Context, dsn, queue string, charge func(ctx context.Con
 	receiver := &idemamqp.Receiver{
 		Guard:       guard,
 		Handle:      func(ctx context.Context, d *idemamqp.Delivery) error { return handle(ctx, d.Msg(), charge) },
-		MaxAttempts: 5,
+		MaxAttempts: 10, // about 50 seconds
 		Timeout:     chargeTimeout,
 		Drain:       15 * time.Second, // Kubernetes kills a pod after 30 seconds
 	}
@@ -92,7 +115,7 @@ func consume(ctx context.Context, dsn, queue string, charge func(ctx context.Con
 		return err
 	}
 	defer server.Close()
-	if err := idemamqp.Run(ctx, dial, queue, receiver, 16, idemamqp.WithDeclare()); err != nil {
+	if err := idemamqp.Run(ctx, dial, queue, receiver, 16, idemamqp.WithDeclare(), idemamqp.WithBinding(exchange, topic)); err != nil {
 		return err
 	}
 	closing, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -106,7 +129,7 @@ var (
 	errProviderDown = errors.New("the payment provider is down")
 )
 
-// handle charges for one order. After an error it is called again. An order that has failed 5 times
+// handle charges for one order. After an error it is called again. An order that has failed 10 times
 // goes to the dead letters, and one that can't be charged goes there at once. While the provider is
 // down, orders wait for as long as it takes. A timeout counts as a failure, since the order itself
 // may cause it.

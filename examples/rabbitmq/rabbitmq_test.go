@@ -14,7 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// newQueue returns the name of a queue that is deleted after the test, and a channel.
+// newQueue returns the name of a queue that is deleted after the test, and a channel. The queue
+// is bound to the topic of its own name.
 func newQueue(t *testing.T) (string, *amqp.Channel) {
 	queue := testkit.Name()
 	conn, err := dial()
@@ -23,6 +24,7 @@ func newQueue(t *testing.T) (string, *amqp.Channel) {
 	ch, err := conn.Channel()
 	require.NoError(t, err)
 	require.NoError(t, idemamqp.DeclareQueue(conn, queue))
+	require.NoError(t, ch.QueueBind(queue, queue, exchange, false, nil))
 	t.Cleanup(func() {
 		_, _ = ch.QueueDelete(queue, false, false, false)
 		_, _ = ch.QueueDelete(queue+".dead", false, false, false)
@@ -35,7 +37,7 @@ func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 	const orders = 50
 	queue, ch := newQueue(t)
 	_, dsn := testkit.PostgresSchema(t)
-	require.NoError(t, publish(t.Context(), queue, orders))
+	topic := queue + ".paid"
 	require.NoError(t, ch.PublishWithContext(t.Context(), "", queue, false, false, amqp.Publishing{Body: []byte("order without an id")}))
 
 	var mu sync.Mutex
@@ -47,14 +49,19 @@ func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 		if order == "order-7" {
 			return errDeclined
 		}
-		if order == "order-8" && outages < 5 { // as many as MaxAttempts
+		if order == "order-8" && outages < 3 {
 			outages++
 			return errProviderDown
 		}
 		charges[order]++
 		return nil
 	}
-	runThree(t, func(ctx context.Context) error { return consume(ctx, dsn, queue, charge) }, func() bool {
+	published := false
+	runThree(t, func(ctx context.Context) error { return consume(ctx, dsn, queue, topic, charge) }, func() bool {
+		if !published && state(t, ch, queue).Consumers == 3 { // they have bound the queue
+			require.NoError(t, publish(t.Context(), topic, orders))
+			published = true
+		}
 		mu.Lock()
 		defer mu.Unlock()
 		return len(charges) == orders-1 && count(t, ch, queue+".dead") >= 3
@@ -68,8 +75,13 @@ func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 		return count(t, ch, queue+".dead") == 3
 	})
 
-	require.NoError(t, run(t.Context(), queue, []string{"redrive"}))
+	require.NoError(t, run(t.Context(), queue, topic, []string{"redrive"}))
 	require.Zero(t, count(t, ch, queue+".dead"))
+}
+
+func TestAnOutageOfTheProviderUsesNoAttempts(t *testing.T) {
+	down := func(context.Context, string, string) error { return errProviderDown }
+	require.True(t, idem.IsTransient(handle(t.Context(), &amqp.Delivery{MessageId: "order-1-paid"}, down)))
 }
 
 func TestProbes(t *testing.T) {
@@ -97,8 +109,10 @@ func runThree(t *testing.T, consume func(context.Context) error, done func() boo
 	}
 }
 
-func count(t *testing.T, ch *amqp.Channel, queue string) int {
+func count(t *testing.T, ch *amqp.Channel, queue string) int { return state(t, ch, queue).Messages }
+
+func state(t *testing.T, ch *amqp.Channel, queue string) amqp.Queue {
 	q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 	require.NoError(t, err)
-	return q.Messages
+	return q
 }

@@ -20,16 +20,18 @@ import (
 
 const (
 	backlog        = 60
-	readmeAttempts = 5
+	readmeAttempts = 10
 )
 
 // troubledBank fails for the order "poison" and hangs for "slow", each time after its write. After a
-// third of the backlog it is down, until some order has met the outage more often than it has attempts.
+// third of the backlog it is down, until it has refused some order as often as outage says.
 type troubledBank struct {
-	mu        sync.Mutex
-	calls     map[string]int // while it is up
-	refusals  map[string]int
-	recovered bool
+	outage int
+
+	mu       sync.Mutex
+	calls    map[string]int // while it is up
+	refusals map[string]int
+	longest  int // the most refusals of one order
 }
 
 func (p *troubledBank) debit(ctx context.Context, db pgstore.DBTX, body []byte) error {
@@ -49,14 +51,14 @@ func (p *troubledBank) debit(ctx context.Context, db pgstore.DBTX, body []byte) 
 	return nil
 }
 
-// accept counts a call, and reports whether the bank is up. The outage spares "poison", since
-// it would stretch the backoffs of its attempts to half a minute.
+// accept counts a call, and reports whether the bank is up. The outage spares the bad orders, since
+// it would stretch the backoffs of their attempts to half a minute.
 func (p *troubledBank) accept(order string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.calls) >= backlog/3 && !p.recovered && order != "poison" {
+	if len(p.calls) >= backlog/3 && p.longest < p.outage && order != "poison" && order != "slow" {
 		p.refusals[order]++
-		p.recovered = p.refusals[order] > readmeAttempts
+		p.longest = max(p.longest, p.refusals[order])
 		return false
 	}
 	p.calls[order]++
@@ -69,15 +71,21 @@ func (p *troubledBank) acceptedCalls() map[string]int {
 	return maps.Clone(p.calls)
 }
 
-func TestREADMEsConsumer(t *testing.T) { testREADMEsConsumer(t, "poison") }
+func (p *troubledBank) mostRefusals() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.longest
+}
+
+func TestREADMEsConsumer(t *testing.T) { testREADMEsConsumer(t, 3) }
 
 func TestREADMEsConsumerOnABadDay(t *testing.T) {
-	testkit.Slow(t) // it waits for five timeouts of ten seconds
-	testREADMEsConsumer(t, "slow", "poison")
+	testkit.Slow(t) // it waits for ten timeouts of ten seconds, and their backoffs
+	testREADMEsConsumer(t, readmeAttempts+1, "slow", "poison")
 }
 
 // testREADMEsConsumer puts the bad orders before a backlog that meets an outage.
-func testREADMEsConsumer(t *testing.T, bad ...string) {
+func testREADMEsConsumer(t *testing.T, outage int, bad ...string) {
 	t.Parallel()
 	queue, ch := newQueue(t)
 	_, dsn := testkit.PostgresSchema(t)
@@ -96,13 +104,16 @@ func testREADMEsConsumer(t *testing.T, bad ...string) {
 		want[fmt.Sprintf("order-%d", n)] = 1
 	}
 
-	bank := &troubledBank{calls: map[string]int{}, refusals: map[string]int{}}
+	bank := &troubledBank{outage: outage, calls: map[string]int{}, refusals: map[string]int{}}
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	result := make(chan error, 1)
 	go func() { result <- consumeAsInREADME(ctx, pool, queue, bank.debit) }()
 	for attempt := range want["slow"] { // together they may take longer than one wait allows
 		testkit.Eventually(t, "another attempt of the slow order", func() bool { return bank.acceptedCalls()["slow"] > attempt })
+	}
+	for refusal := range outage {
+		testkit.Eventually(t, "another refusal", func() bool { return len(result) > 0 || bank.mostRefusals() > refusal })
 	}
 	debits := func() (rows int) {
 		require.NoError(t, pool.QueryRow(t.Context(), `SELECT count(*) FROM debits`).Scan(&rows))
