@@ -89,7 +89,7 @@ func WithBinding(exchange, key string) Option {
 // It has no effect with one worker or Receiver.Group, since the successor must then wait. Messages that
 // have failed go back only when Run returns. A stop counts as one delivery of each requeued message,
 // and one message of the queue may count another. If the queue expires when it is unused, that time
-// begins at the cancel.
+// can begin at the cancel.
 func WithHandover() Option { return func(c *config) { c.handover = true } }
 
 // WithDeadLetterQueue makes Reject publish the message to a queue, with the headers idem-origin

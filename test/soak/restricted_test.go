@@ -26,7 +26,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Alarms, users and limits can't be tried on a RabbitMQ that other tests share.
+// Alarms, users, limits and restarts can't be tried on a RabbitMQ that other tests share.
 func TestSoakRestrictedRabbitMQ(t *testing.T) {
 	home := os.Getenv("IDEM_RABBITMQ4_HOME")
 	if home == "" {
@@ -38,6 +38,7 @@ func TestSoakRestrictedRabbitMQ(t *testing.T) {
 		"a user who can't write": restricted.readOnlyRedrive,
 		"the least permissions":  restricted.leastPermissions,
 		"one consumer a channel": restricted.oneConsumer,
+		"a planned restart":      restricted.plannedRestart,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := restricted{T: t, node: n, home: home}
@@ -109,6 +110,18 @@ func (r restricted) leastPermissions() {
 	r.consume("consumer", "least", reject, idemamqp.WithDeadLetterQueue("least.dead"))
 	testkit.Eventually(r, "a dead letter", hasLetter)
 
+	r.addUser("binder", "^$", `^bound$`, `^(bound|amq\.topic)$`)
+	r.declare("bound")
+	var arrived atomic.Bool
+	r.consume("binder", "bound", func(*idemamqp.Delivery) error { arrived.Store(true); return nil }, idemamqp.WithBinding("amq.topic", "order.*"))
+	testkit.Eventually(r, "a message from the exchange", func() bool {
+		require.NoError(r, r.channel.PublishWithContext(r.Context(), "amq.topic", "order.paid", false, false, amqp.Publishing{}))
+		return arrived.Load()
+	})
+	receiver := &idemamqp.Receiver{Handle: func(context.Context, *idemamqp.Delivery) error { return nil }}
+	err = idemamqp.Run(r.Context(), r.dialAs("binder"), "bound", receiver, 2, idemamqp.WithBinding("amq.direct", "order"))
+	require.ErrorContains(r, err, "ACCESS_REFUSED")
+
 	r.addUser("operator", dead, exchange, dead)
 	moved, err := idemamqp.NewDeadLetters(r.dialAs("operator"), "least.dead", "least").Redrive(r.Context(), idemdlq.Filter{Origin: "least"}, nil)
 	require.NoError(r, err)
@@ -133,6 +146,20 @@ func (r restricted) oneConsumer() {
 	})
 	testkit.Eventually(r, "retries after the refusal", func() bool { return runs.Load() > 500 })
 	assert.LessOrEqual(r, deliveries.Load(), int64(11))
+}
+
+func (r restricted) plannedRestart() {
+	var log testkit.Log
+	receiver := &idemamqp.Receiver{Handle: func(context.Context, *idemamqp.Delivery) error { return nil }, Logger: log.Logger()}
+	testkit.Start(r, func(ctx context.Context) error {
+		return idemamqp.Run(ctx, r.dialAs("guest"), "restarted", receiver, 2, idemamqp.WithDeclare())
+	})
+	log.Await(r, "idemamqp: consuming")
+	r.ctl("stop_app")
+	r.ctl("start_app")
+	log.Await(r, "level=WARN", "CONNECTION_FORCED")
+	log.Await(r, "consuming again")
+	assert.Empty(r, log.Lines("level=ERROR"))
 }
 
 func (r restricted) ctl(args ...string) string {
