@@ -59,7 +59,7 @@ func (l *DeadLetters) list(ctx context.Context, filter idemdlq.Filter, yield fun
 
 func (l *DeadLetters) wrapError(action string, err error) error {
 	if l.js != nil {
-		err = explainTimeout(l.js.Conn(), err)
+		err = explain(l.js.Conn(), err)
 	}
 	return fmt.Errorf("idemnats: %s of %q: %w", action, l.prefix, err)
 }

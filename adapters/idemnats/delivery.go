@@ -153,7 +153,7 @@ func (d *Delivery) wrapError(verb string, err error) error {
 	if err == nil || errors.Is(err, jetstream.ErrMsgAlreadyAckd) {
 		return nil
 	}
-	return fmt.Errorf("idemnats: %s of a message of %s: %w", verb, d.source.name, explainTimeout(d.source.conn, err))
+	return fmt.Errorf("idemnats: %s of a message of %s: %w", verb, d.source.name, explain(d.source.conn, err))
 }
 
 // settle makes the call, or returns jetstream.ErrMsgAlreadyAckd. It returns when ctx ends, although
@@ -210,7 +210,7 @@ func (d *Delivery) Lost() bool {
 func (d *Delivery) Extend(ctx context.Context) (next time.Duration) {
 	next = d.deadline.Extend(ctx, func(ctx context.Context) error {
 		err := adapter.Call(ctx, func() error { return confirm(ctx, d.source.conn, d.msg, wordInProgress) })
-		return explainTimeout(d.source.conn, err)
+		return explain(d.source.conn, err)
 	})
 	return min(next, watchInterval/2) // AckWait may become shorter
 }

@@ -50,20 +50,25 @@ func checkConnected(conn *nats.Conn) error {
 	case nats.CONNECTED:
 		return nil
 	case nats.CLOSED:
-		return nats.ErrConnectionClosed
+		return explain(conn, nats.ErrConnectionClosed)
 	default:
 		return errors.Join(nats.ErrDisconnected, conn.LastError())
 	}
 }
 
-// explainTimeout adds the missing permission to a timeout. The server doesn't respond to a request
-// that it denies: it sends an error with the subject, which the client keeps as its last.
-func explainTimeout(conn *nats.Conn, err error) error {
-	if !errors.Is(err, context.DeadlineExceeded) {
-		return err
-	}
-	if last := conn.LastError(); errors.Is(last, nats.ErrPermissionViolation) {
-		return fmt.Errorf("%w; the user may lack a permission: %w", err, last)
+// explain adds the cause that the client keeps only as its last error: why it has closed the
+// connection, or the missing permission behind a timeout. The server doesn't respond to a request that
+// it denies.
+func explain(conn *nats.Conn, err error) error {
+	switch {
+	case errors.Is(err, nats.ErrConnectionClosed):
+		if last := conn.LastError(); last != nil && !errors.Is(err, last) {
+			return fmt.Errorf("%w; its last error: %w", err, last)
+		}
+	case errors.Is(err, context.DeadlineExceeded):
+		if last := conn.LastError(); errors.Is(last, nats.ErrPermissionViolation) {
+			return fmt.Errorf("%w; the user may lack a permission: %w", err, last)
+		}
 	}
 	return err
 }

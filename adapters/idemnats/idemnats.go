@@ -68,8 +68,8 @@ type Receiver = idem.Receiver[*Delivery]
 //
 // It follows changes of the consumer's configuration, and goes on when the connection is back
 // after a loss. It returns an error if the consumer doesn't exist or is deleted, and if the
-// connection is closed for good, which nats.go does by default after 60 attempts to connect: see
-// nats.MaxReconnects.
+// connection is closed for good. By default, nats.go closes it after 60 attempts to connect, or when
+// its login is refused twice: see nats.MaxReconnects and nats.IgnoreAuthErrorAbort.
 func Run(ctx context.Context, js jetstream.JetStream, stream, consumer string, r *Receiver, workers int, opts ...Option) error {
 	if js == nil || r == nil {
 		return errors.New("idemnats: Run: JetStream or the receiver is nil")
@@ -89,7 +89,7 @@ func Run(ctx context.Context, js jetstream.JetStream, stream, consumer string, r
 		if ctx.Err() != nil {
 			return nil
 		}
-		return fmt.Errorf("idemnats: consumer %q of stream %q: %w", consumer, stream, explainTimeout(js.Conn(), err))
+		return fmt.Errorf("idemnats: consumer %q of stream %q: %w", consumer, stream, explain(js.Conn(), err))
 	}
 
 	stopWatching := s.startWatching(stop)

@@ -10,11 +10,13 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemdlq"
@@ -33,6 +35,12 @@ var (
 
 // startServer starts a server whose users may publish to the given subjects.
 func startServer(t *testing.T, users map[string][]string, settings ...string) (login func(user string) jetstream.JetStream) {
+	login, _ = startServerWithPasswords(t, users, settings...)
+	return login
+}
+
+// startServerWithPasswords also returns a function that changes a user's password in the running server.
+func startServerWithPasswords(t *testing.T, users map[string][]string, settings ...string) (login func(user string) jetstream.JetStream, changePassword func(user string)) {
 	program := testkit.Program(t, "nats-server")
 	var entries []string
 	for user, subjects := range users {
@@ -53,8 +61,35 @@ func startServer(t *testing.T, users map[string][]string, settings ...string) (l
 		ports, _ := os.ReadFile(filepath.Join(dir, fmt.Sprintf("nats-server_%d.ports", server.Process.Pid)))
 		return json.Unmarshal(ports, &urls) == nil
 	})
-	return func(user string) jetstream.JetStream {
-		return connectTo(t, urls.NATS[0], nats.UserInfo(user, "test"), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+	login = func(user string) jetstream.JetStream {
+		return connectTo(t, urls.NATS[0], nats.UserInfo(user, "test"), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}),
+			nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
+	}
+	return login, func(user string) {
+		changed := strings.Replace(strings.Join(settings, "\n"), user+", password: test", user+", password: another", 1)
+		require.NoError(t, os.WriteFile(config, []byte(changed), 0o600))
+		require.NoError(t, server.Process.Signal(syscall.SIGHUP))
+	}
+}
+
+// The client closes its connection for good when a login is refused twice, also with MaxReconnects(-1).
+func TestErrorsNameAChangedPassword(t *testing.T) {
+	testkit.Long(t)
+	t.Parallel()
+	login, changePassword := startServerWithPasswords(t, map[string][]string{"admin": {">"}, "service": {">"}})
+	q, js, result := newQueueOn(t, login("admin"), "ORDERS"), login("service"), make(chan error, 1)
+	defer q.js.Conn().Close() // after a reload, NATS 2.9 leaves the cleanup's request unanswered
+	run := func() error { return Run(t.Context(), js, q.name, consumerName, &Receiver{Handle: succeed}, 16) }
+	go func() { result <- run() }()
+	q.publish("a")
+	q.settled()
+	changePassword("service")
+	ended := testkit.Receive(t, "Run returns", result)
+	_, redriveErr := Redrive(t.Context(), js, q.deadPrefix())
+	publishErr := NewPublisher(js).Publish(t.Context(), []idemoutbox.Message{{ID: "b", Topic: q.name}})[0]
+	for name, err := range map[string]error{"Run": ended, "the next Run": run(), "Redrive": redriveErr, "Publish": publishErr} {
+		assert.ErrorIs(t, err, nats.ErrConnectionClosed, name)
+		assert.Regexp(t, "(?i)authorization violation", err.Error(), name)
 	}
 }
 

@@ -72,7 +72,7 @@ func (p *Publisher) Publish(ctx context.Context, msgs []idemoutbox.Message) []er
 	for i, m := range msgs {
 		wg.Go(func() {
 			if err := adapter.Call(ctx, func() error { return p.publish(ctx, m) }); err != nil {
-				results[i] = fmt.Errorf("idemnats: publishing to %q: %w", m.Topic, explainTimeout(p.js.Conn(), err))
+				results[i] = fmt.Errorf("idemnats: publishing to %q: %w", m.Topic, explain(p.js.Conn(), err))
 			}
 		})
 	}

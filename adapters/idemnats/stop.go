@@ -60,7 +60,7 @@ func (s *source) close(requeued <-chan error) error {
 		return fmt.Errorf("idemnats: the last acks for %s may be lost: %w", s.name, err)
 	}
 	if err := s.unpin(ctx); err != nil {
-		s.log(ctx, slog.LevelWarn, "idemnats: unpinning failed, so other clients wait for PinnedTTL", "error", explainTimeout(s.conn, err))
+		s.log(ctx, slog.LevelWarn, "idemnats: unpinning failed, so other clients wait for PinnedTTL", "error", explain(s.conn, err))
 	}
 	return nil
 }

@@ -141,5 +141,5 @@ func (s *source) info(ctx context.Context) (*jetstream.ConsumerInfo, error) {
 	if errors.Is(err, context.DeadlineExceeded) && s.conn.FlushTimeout(responseTime) != nil {
 		return nil, fmt.Errorf("%w: no response to a ping", nats.ErrDisconnected)
 	}
-	return info, explainTimeout(s.conn, err)
+	return info, explain(s.conn, err)
 }
