@@ -5,6 +5,7 @@ import (
 	"net"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -13,8 +14,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/idemid"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/adapter/deploytest"
 	"github.com/idem-go/idem/internal/kafkaserver"
 	"github.com/idem-go/idem/internal/tracingtest"
 )
@@ -93,6 +96,22 @@ func newConsumer(t testing.TB) idemtest.Consumer[*Delivery] {
 		Freeze:       func(testing.TB) func() { return wires.hang() },
 		Misconfigure: func(testing.TB) { c.deleteTopic(c.topic) },
 	}
+}
+
+// A stopping member keeps its partition. Then it leaves the group, so nobody waits for its session to end.
+func TestRollingDeploy(t *testing.T) {
+	onKafka(t, func(t *testing.T) {
+		c := newKafka(t, 1)
+		deploytest.Check(t, deploytest.Queue[*Delivery]{
+			Publish: func(id string) { c.produce(0, id, id) },
+			Run: func(ctx context.Context, r *Receiver) error {
+				r.Group = ByKey
+				return Run(ctx, c.opts(kgo.SessionTimeout(5*time.Minute)), r, 64, WithIDFrom(idemid.Header("id")), WithDeadLetterTopic(c.dead))
+			},
+			Remaining: func() int { return c.size(c.topic) - int(c.committed(0).Offset) },
+			Held:      func() bool { return true }, // they are in the partition
+		})
+	})
 }
 
 func TestPublisher(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/adapter/deploytest"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -149,6 +150,17 @@ func (q *queue) runner(consumer string, opts ...Option) func(context.Context, *R
 	return func(ctx context.Context, r *Receiver, workers int) error {
 		return Run(ctx, js, q.name, consumer, r, workers, opts...)
 	}
+}
+
+func TestRollingDeploy(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, withAckWait(time.Hour))
+	_, deadLetters := q.createDeadLetters()
+	deploytest.Check(t, deploytest.Queue[*Delivery]{
+		Publish:   q.publish,
+		Run:       func(ctx context.Context, r *Receiver) error { return q.runner(consumerName, deadLetters)(ctx, r, 16) },
+		Remaining: func() int { return q.info().NumAckPending },
+	})
 }
 
 func TestPoison(t *testing.T) {

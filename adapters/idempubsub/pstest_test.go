@@ -25,12 +25,15 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idempubsub"
+	"github.com/idem-go/idem/idemid"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/adapter/deploytest"
 	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 	"github.com/idem-go/idem/internal/tracingtest"
@@ -63,7 +66,8 @@ type server struct {
 	dead   []*pb.PubsubMessage
 	ahead  time.Duration // of its clock
 
-	streams atomic.Int64 // that are open
+	streams   atomic.Int64 // that are open
+	lateNacks atomic.Bool  // a nack takes effect when only one stream is left
 }
 
 // closingStream sends nothing after its end. pstest would, without its lock, while it changes the same
@@ -95,12 +99,27 @@ func (s *server) countStream(srv any, stream grpc.ServerStream, _ *grpc.StreamSe
 	return err
 }
 
+// delayNack is an interceptor. The client nacks before it closes its stream, so by chance that stream gets
+// a message again, which then waits for its ack deadline.
+func (s *server) delayNack(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	if r, ok := request.(*pb.ModifyAckDeadlineRequest); !ok || r.AckDeadlineSeconds > 0 || !s.lateNacks.Load() {
+		return handle(ctx, request)
+	}
+	go func() {
+		for s.streams.Load() > 1 {
+			time.Sleep(time.Millisecond)
+		}
+		_, _ = handle(context.WithoutCancel(ctx), request)
+	}()
+	return new(emptypb.Empty), nil
+}
+
 func newServer(t testing.TB, opts ...pstest.ServerReactorOption) *server {
 	s := &server{Server: pstest.NewServerWithAddress("127.0.0.1:0", opts...), t: t}
 	t.Cleanup(func() { _ = s.Close() })
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	front := grpc.NewServer(grpc.StreamInterceptor(s.countStream))
+	front := grpc.NewServer(grpc.StreamInterceptor(s.countStream), grpc.UnaryInterceptor(s.delayNack))
 	pb.RegisterPublisherServer(front, &s.GServer)
 	pb.RegisterSubscriberServer(front, &s.GServer)
 	go func() { _ = front.Serve(listener) }()
@@ -151,6 +170,10 @@ func (s *server) deadLetters() []*pb.PubsubMessage {
 	return s.dead
 }
 
+func (s *server) unacked() int {
+	return len(slices.DeleteFunc(s.Messages(), func(m *pstest.Message) bool { return m.Acks > 0 }))
+}
+
 // expireLeases moves the server's clock past the ack deadline of a message that has reached a closing stream.
 func (s *server) expireLeases() {
 	testkit.Eventually(s.t, "the earlier streams end", func() bool { return s.streams.Load() == 0 })
@@ -176,9 +199,7 @@ func newConsumer(t testing.TB) idemtest.Consumer[*idempubsub.Delivery] {
 			s.expireLeases()
 			return idempubsub.Run(ctx, s.client, "billing", r, workers, idempubsub.WithOutboxID(), idempubsub.WithDeadLetterTopic("billing-dead"))
 		},
-		Remaining: func(testing.TB) int {
-			return len(slices.DeleteFunc(s.Messages(), func(m *pstest.Message) bool { return m.Acks > 0 }))
-		},
+		Remaining: func(testing.TB) int { return s.unacked() },
 		DeadLetters: func(testing.TB) (ids []string) {
 			for _, m := range s.deadLetters() {
 				ids = append(ids, m.Attributes[idemoutbox.IDHeader])
@@ -199,6 +220,26 @@ func newConsumer(t testing.TB) idemtest.Consumer[*idempubsub.Delivery] {
 
 func TestConsumer(t *testing.T) { t.Parallel(); idemtest.TestConsumer(t, newConsumer) }
 func TestPoison(t *testing.T)   { t.Parallel(); idemtest.TestPoison(t, newConsumer) }
+
+// The stream of a stopping replica stays open, and gets its share of the new messages.
+func TestRollingDeploy(t *testing.T) {
+	t.Parallel()
+	s := newServer(t)
+	now := time.Now()
+	s.SetTimeNowFunc(func() time.Time { return now }) // no lease expires
+	s.lateNacks.Store(true)
+	deploytest.Check(t, deploytest.Queue[*idempubsub.Delivery]{
+		Publish: func(id string) { s.publish(map[string]string{"order-id": id}) },
+		Run: func(ctx context.Context, r *idempubsub.Receiver) error {
+			return idempubsub.Run(ctx, s.client, "billing", r, 16,
+				idempubsub.WithIDFrom(idemid.Required(idemid.Header("order-id"))), idempubsub.WithDeadLetterTopic("billing-dead"))
+		},
+		Remaining: s.unacked,
+		Held: func() bool {
+			return s.streams.Load() == 2 && !slices.ContainsFunc(s.Messages(), func(m *pstest.Message) bool { return len(m.Modacks) == 0 })
+		},
+	})
+}
 
 func TestPublisher(t *testing.T) {
 	t.Parallel()
@@ -322,7 +363,7 @@ func TestREADME(t *testing.T) {
 	stop := testkit.Start(t, func(ctx context.Context) error {
 		return consume(ctx, s.client, &idemstore.ClaimFirst{Store: idemstore.NewMemory()}, func(_ context.Context, d *idempubsub.Delivery) error {
 			if d.Header("card") != "" {
-				return errDeclined
+				return idem.WithOutcome(errDeclined, idem.Reject)
 			}
 			bills.Add(d.Header("order-id"))
 			return nil
@@ -338,7 +379,7 @@ func TestREADME(t *testing.T) {
 	require.Len(t, s.deadLetters(), 1)
 	assert.Equal(t, map[string]string{
 		"order-id": "2", "card": "stolen", "idem-origin": subscriptions + "billing/" + ids[2], "idem-deliveries": "1",
-		"idem-error": "attempt 5 failed: declined", "idem-read-id": "2",
+		"idem-error": "attempt 1 failed: declined", "idem-read-id": "2",
 	}, s.dead[0].Attributes)
 }
 

@@ -10,8 +10,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/idemid"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/adapter/deploytest"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -28,6 +30,19 @@ func TestPoison(t *testing.T) {
 func TestRun(t *testing.T) {
 	t.Parallel()
 	idemtest.TestRun(t, func(t testing.TB) idemtest.Consumer[*Delivery] { return newScene(t).consumer(long) })
+}
+
+func TestRollingDeploy(t *testing.T) {
+	t.Parallel()
+	s := newScene(t)
+	deploytest.Check(t, deploytest.Queue[*Delivery]{
+		Publish: func(id string) { s.add("event_id", id) },
+		Run: func(ctx context.Context, r *Receiver) error {
+			return Run(ctx, s.rdb, s.stream, "billing", r, 16, WithIDFrom(idemid.Header("event_id")), WithDeadLetterStream(s.dead()),
+				func(src *source) { src.minIdle = long })
+		},
+		Remaining: func() int { return len(s.pending()) },
+	})
 }
 
 // hurried is an Option with which a failed entry comes again soon. It leaves minIdle alone, since a

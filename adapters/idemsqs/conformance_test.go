@@ -17,6 +17,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemtest"
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
+	"github.com/idem-go/idem/internal/adapter/deploytest"
 	"github.com/idem-go/idem/internal/tracingtest"
 )
 
@@ -117,6 +118,19 @@ func TestRun(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRollingDeploy(t *testing.T) {
+	onEachServer(t, func(t *testing.T, s *server) {
+		deploytest.Check(t, deploytest.Queue[*Delivery]{
+			Publish: func(id string) { s.publish(idemoutbox.Message{ID: id, Key: id, Body: []byte(id)}) },
+			Run: func(ctx context.Context, r *Receiver) error {
+				return Run(ctx, s.client, s.url, r, 16, WithOutboxID(), WithDeadLetterQueue(s.deadURL),
+					func(s *source) error { s.visibility = time.Hour; return nil })
+			},
+			Remaining: func() int { return s.count(s.url) },
+		})
+	})
 }
 
 func TestPoison(t *testing.T) {

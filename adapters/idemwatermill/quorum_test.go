@@ -15,6 +15,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/adapter/deploytest"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -116,6 +117,25 @@ func TestPoisonOnAQuorumQueue(t *testing.T) {
 			DeadLetters:     q.deadLetters,
 			LimitDeliveries: func(testing.TB) int { return deliveryLimit },
 		}
+	})
+}
+
+// With watermill-amqp's default prefetch of 1, a busy replica gets no other message.
+func TestRollingDeploy(t *testing.T) {
+	t.Parallel()
+	q := newQuorumQueue(t)
+	poison, err := middleware.PoisonQueue(q.publisher, q.dead)
+	require.NoError(t, err)
+	deploytest.Check(t, deploytest.Queue[*Delivery]{
+		Publish: func(id string) { q.publish(t, id) },
+		Run: func(ctx context.Context, r *Receiver) error {
+			return q.runRouter(ctx, r, []message.HandlerMiddleware{poison})
+		},
+		Remaining: func() int {
+			queue, err := q.channel.QueueDeclarePassive(q.name, true, false, false, false, nil)
+			require.NoError(t, err)
+			return queue.Messages
+		},
 	})
 }
 
