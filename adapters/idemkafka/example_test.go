@@ -56,7 +56,7 @@ func consume(ctx context.Context, broker string, charge handler) error {
 		Guard:       guard,
 		Handle:      charge, // returns idem.Transient(err) while a dependency is down
 		Group:       idemkafka.ByKey,
-		MaxAttempts: 5,
+		MaxAttempts: 10,
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
 	}

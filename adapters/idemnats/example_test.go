@@ -37,7 +37,7 @@ func consume(ctx context.Context, url, stream, deadPrefix string) error {
 	if err != nil {
 		return err
 	}
-	receiver := &idemnats.Receiver{Guard: guard, Handle: charge, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
+	receiver := &idemnats.Receiver{Guard: guard, Handle: charge, MaxAttempts: 10, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 	return idemnats.Run(ctx, js, stream, "billing", receiver, 16, idemnats.WithDeadLetterPrefix(deadPrefix))
 }
 

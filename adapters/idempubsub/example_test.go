@@ -14,7 +14,7 @@ import (
 func consume(ctx context.Context, client *pubsub.Client, inTx idemstore.Runner, bill func(context.Context, *idempubsub.Delivery) error) error {
 	receiver := &idempubsub.Receiver{
 		Handle:      idemstore.Inbox(inTx, "billing", bill),
-		MaxAttempts: 5,
+		MaxAttempts: 10,
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
 	}

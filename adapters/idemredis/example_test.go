@@ -20,7 +20,7 @@ func consume(ctx context.Context, rdb redis.UniversalClient, stream string) erro
 	if err != nil {
 		return err
 	}
-	receiver := &idemredis.Receiver{Guard: guard, Handle: charge, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
+	receiver := &idemredis.Receiver{Guard: guard, Handle: charge, MaxAttempts: 10, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 	return idemredis.Run(ctx, rdb, stream, "billing", receiver, 16,
 		idemredis.WithIDFrom(idemid.Header("event_id")),
 		idemredis.WithDeadLetterStream(stream+":dead"))

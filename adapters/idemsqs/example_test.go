@@ -23,7 +23,7 @@ func consume(ctx context.Context, config aws.Config, queueURL string) error {
 	if err != nil {
 		return err
 	}
-	receiver := &idemsqs.Receiver{Guard: guard, Handle: charge, MaxAttempts: 5, Timeout: 10 * time.Second, Drain: 15 * time.Second}
+	receiver := &idemsqs.Receiver{Guard: guard, Handle: charge, MaxAttempts: 10, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 	return idemsqs.Run(ctx, sqs.NewFromConfig(config), queueURL, receiver, 16, // until ctx ends
 		idemsqs.WithDeadLetterQueue(queueURL+"-dead"))
 }

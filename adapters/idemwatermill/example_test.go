@@ -22,7 +22,7 @@ func Example() {
 
 	guard, err := idem.NewGenerational() // for several replicas: idemstore.NewGuard
 	check(err)
-	receiver := &idemwatermill.Receiver{Guard: guard, Timeout: 20 * time.Second, MaxAttempts: 5}
+	receiver := &idemwatermill.Receiver{Guard: guard, Timeout: 20 * time.Second, MaxAttempts: 10}
 	once, err := idemwatermill.New(receiver, func(msg *message.Message) string { return msg.Metadata.Get("event_id") })
 	check(err)
 	poison, err := middleware.PoisonQueue(pubsub, "poison")
