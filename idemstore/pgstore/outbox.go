@@ -54,6 +54,9 @@ func (o *Outbox) PoolUsage() (inUse, limit int) {
 // Migrate creates the tables and their schema where they are missing, and fails if they lack
 // a column. Any number of nodes may call it at once, at every start: where the tables exist,
 // it needs no right to create any.
+//
+// It waits for a locked table for about a second at a time, so that the writers of other nodes go on
+// in between. It gives up at the deadline of ctx, or without one after three call timeouts or more.
 func (o *Outbox) Migrate(ctx context.Context) error { return o.table.Migrate(ctx) }
 
 // Enqueue writes msgs in tx, so they are published if and only if tx commits. After an error

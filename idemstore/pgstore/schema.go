@@ -22,7 +22,8 @@ const Schema = sqlcommon.PostgresSchema
 // warning for a missing index or another column type. Without [WithSchema] it also warns if
 // sqlstore, which follows the search path, would use another table.
 func (s *Store) Migrate(ctx context.Context) error {
-	if err := s.timeout.OrDeadline(ctx).Do(ctx, s.migrate); err != nil {
+	err := sqlcommon.RetryLocked(ctx, s.timeout, func(ctx context.Context) error { return s.timeout.OrDeadline(ctx).Do(ctx, s.migrate) })
+	if err != nil {
 		return fmt.Errorf("pgstore: migrate %s: %w", s.table, err)
 	}
 	return nil
@@ -71,7 +72,7 @@ var readCommitted = pgx.TxOptions{BeginQuery: "BEGIN ISOLATION LEVEL READ COMMIT
 
 // create makes the schema and the table, one node at a time.
 func (s *Store) create(ctx context.Context, tx pgx.Tx) error {
-	if _, err := tx.Exec(ctx, sqlcommon.PostgresMigrationLock); err != nil {
+	if _, err := tx.Exec(ctx, sqlcommon.PostgresMigrationLock+";"+sqlcommon.PostgresLimitLockWait, pgx.QueryExecModeSimpleProtocol); err != nil {
 		return err
 	}
 	schema := pgx.Identifier{s.schema}.Sanitize()

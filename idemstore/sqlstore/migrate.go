@@ -20,8 +20,11 @@ const createAttempts = 3
 // warning for a missing index or another column type. On PostgreSQL without WithSchema it also warns
 // if pgstore, whose default is the schema public, would use another table.
 func (s *Store) Migrate(ctx context.Context) error {
-	_, err := sqlcommon.Call(ctx, s.timeout.OrDeadline(ctx), func(ctx context.Context) (struct{}, error) {
-		return struct{}{}, sqlcommon.RetryBusy(ctx, func() error { return s.migrate(ctx) })
+	err := sqlcommon.RetryLocked(ctx, s.timeout, func(ctx context.Context) error {
+		_, err := sqlcommon.Call(ctx, s.timeout.OrDeadline(ctx), func(ctx context.Context) (struct{}, error) {
+			return struct{}{}, sqlcommon.RetryBusy(ctx, func() error { return s.migrate(ctx) })
+		})
+		return err
 	})
 	if err != nil {
 		return fmt.Errorf("sqlstore: migrate %s: %w", s.table, err)
@@ -44,8 +47,8 @@ func (s *Store) migrate(ctx context.Context) (err error) {
 			return s.checkTable(ctx, columns)
 		}
 		err = s.maintain(ctx, func(ctx context.Context, tx Tx) error { return s.dialect.createTable(s, ctx, tx) })
-		if err == nil {
-			return nil
+		if err == nil || sqlcommon.IsLocked(err) {
+			return err
 		}
 	}
 	return err

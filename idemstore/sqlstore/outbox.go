@@ -76,6 +76,9 @@ func (o *Outbox) PoolUsage() (inUse, limit int) {
 // index. Any number of nodes may call it at once, at every start: where the tables exist, it
 // needs no right to create any.
 //
+// It waits for a locked table for about a second at a time, so that the writers of other nodes go on
+// in between. It gives up at the deadline of ctx, or without one after three call timeouts or more.
+//
 // On PostgreSQL without [WithSchema], Enqueue then warns if a transaction has switched to another schema's tables.
 func (o *Outbox) Migrate(ctx context.Context) error {
 	if err := o.table.Migrate(ctx); err != nil {

@@ -81,7 +81,7 @@ func probePostgresTx(ctx context.Context, tx Tx) error {
 }
 
 func (s *Store) createOnPostgres(ctx context.Context, tx Tx) error {
-	if err := execScript(ctx, tx, sqlcommon.PostgresMigrationLock); err != nil {
+	if err := execScript(ctx, tx, sqlcommon.PostgresMigrationLock, sqlcommon.PostgresLimitLockWait); err != nil {
 		return err
 	}
 	var texts []string

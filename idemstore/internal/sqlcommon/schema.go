@@ -56,7 +56,8 @@ func CheckTable(columns []Column, types ColumnTypes) (warnings []string, err err
 		case c.Name == "result" && c.NotNull:
 			faults = append(faults, "the column result doesn't allow NULL")
 		case c.Name == "expires_at" && !c.Indexed:
-			warnings = append(warnings, "the index on expires_at is missing, so each deletion of expired claims reads the whole table")
+			warnings = append(warnings, "the index on expires_at is missing, so each deletion of expired claims reads the whole table; "+
+				"if PostgreSQL has it as invalid, REINDEX mends it")
 		}
 	}
 	if len(faults) > 0 {

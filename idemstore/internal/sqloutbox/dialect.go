@@ -43,6 +43,9 @@ type Dialect struct {
 	keepExisting string
 	// findIndex has a row if the index idem_outbox_lanes exists in @schema, on @table.
 	findIndex string
+	// probeLocks reads both tables, gives up on a lock after about a second, and leaves no setting
+	// behind. It is empty if the database locks no single tables.
+	probeLocks string
 }
 
 // isBlocked is 1 if the lane of head has a failed message, else 0. These are scalar

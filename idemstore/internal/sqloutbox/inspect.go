@@ -1,7 +1,9 @@
 package sqloutbox
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"iter"
 	"slices"
 	"time"
@@ -78,4 +80,23 @@ func (t *Table) Lease(ctx context.Context) (idemoutbox.Lease, error) {
 // HasIndex reports whether idem_outbox has the index idem_outbox_lanes.
 func (t *Table) HasIndex(ctx context.Context) (bool, error) {
 	return t.exists(ctx, t.dialect.findIndex, params{"schema": t.schema, "table": t.qualify("idem_outbox")})
+}
+
+// The faults that CheckIndex finds.
+var (
+	ErrNoIndex      = errors.New("idem_outbox lacks the index idem_outbox_lanes (outbox, state, lane, seq)")
+	ErrInvalidIndex = errors.New("the index idem_outbox_lanes is invalid; unless it is being built, REINDEX INDEX CONCURRENTLY mends it")
+)
+
+// CheckIndex returns an error unless idem_outbox has a usable index idem_outbox_lanes.
+func (t *Table) CheckIndex(ctx context.Context) error {
+	if usable, err := t.HasIndex(ctx); usable || err != nil {
+		return err
+	}
+	if t.dialect == PostgreSQL {
+		if invalid, err := t.exists(ctx, postgresFindIndex, params{"table": t.qualify("idem_outbox")}); invalid || err != nil {
+			return cmp.Or(err, t.wrapError("migrate", ErrInvalidIndex))
+		}
+	}
+	return t.wrapError("migrate", ErrNoIndex)
 }

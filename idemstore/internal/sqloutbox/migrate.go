@@ -1,8 +1,10 @@
 package sqloutbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 
@@ -11,7 +13,7 @@ import (
 )
 
 // migrateAttempts allows for other nodes that create the schema and the tables at the same
-// time, when IF NOT EXISTS can fail.
+// time, when IF NOT EXISTS can fail. Each attempt also has the whole timeout to wait for a lock.
 const migrateAttempts = 3
 
 // Migrate creates what is missing, and fails if the tables then lack a column or the index.
@@ -27,32 +29,64 @@ func (t *Table) Migrate(ctx context.Context) error {
 func (t *Table) migrate(ctx context.Context) error {
 	var createErr error
 	for attempt := 0; ; attempt++ {
-		verifyErr := t.verify(ctx)
+		verifyErr := sqlcommon.RetryLocked(ctx, t.timeout, t.verify)
 		switch {
 		case verifyErr == nil:
 			return nil
-		case attempt < migrateAttempts:
-			createErr = t.create(ctx)
-		case createErr != nil:
+		case ctx.Err() != nil:
+			return errors.Join(verifyErr, createErr)
+		case attempt == migrateAttempts:
+			return cmp.Or(createErr, verifyErr)
+		}
+		if createErr = sqlcommon.RetryLocked(ctx, t.timeout, t.mend); ctx.Err() != nil {
 			return createErr
-		default:
-			return verifyErr
 		}
 	}
 }
 
+const noRows = "FROM {idem_outbox} m, {idem_outbox_leases} l WHERE 1 = 0"
+
 func (t *Table) verify(ctx context.Context) error {
+	if t.dialect.probeLocks != "" {
+		// Any other error is left to the plain read below, which every driver can send.
+		if _, err := t.exec(ctx, "migrate", t.dialect.probeLocks, nil); hasWaited(err) {
+			return err
+		}
+	}
 	_, err := t.exists(ctx, `SELECT seq, m.outbox, id, topic, msg_key, headers, body, size, lane, created_at,
-		state, attempts, retry_at, last_error, l.outbox, token, expires_at
-		FROM {idem_outbox} m, {idem_outbox_leases} l WHERE 1 = 0`, nil)
+		state, attempts, retry_at, last_error, l.outbox, token, expires_at `+noRows, nil)
 	if err != nil {
 		return err
 	}
-	found, err := t.HasIndex(ctx)
-	if err == nil && !found {
-		return t.wrapError("migrate", errors.New("idem_outbox lacks the index idem_outbox_lanes (outbox, state, lane, seq)"))
+	return t.CheckIndex(ctx)
+}
+
+// hasWaited reports whether a statement has given up on a lock or a response, as the next one would.
+func hasWaited(err error) bool {
+	return sqlcommon.IsLocked(err) || errors.Is(err, sqlcommon.ErrNoResponse)
+}
+
+// mend looks at the tables again, since another node may have created them during a wait for a lock.
+func (t *Table) mend(ctx context.Context) error {
+	switch err := t.verify(ctx); {
+	case errors.Is(err, ErrInvalidIndex):
+		if buildErr := t.awaitIndexBuild(ctx); buildErr != nil {
+			return fmt.Errorf("%w: %w", err, buildErr)
+		}
+		return nil // the next verify tells whether the index has become valid
+	case err == nil, hasWaited(err):
+		return err
 	}
-	return err
+	return t.create(ctx)
+}
+
+// awaitIndexBuild asks for the lock that CREATE INDEX CONCURRENTLY holds while its index is invalid.
+// No writer queues behind that request.
+func (t *Table) awaitIndexBuild(ctx context.Context) error {
+	return t.execAll(ctx, []string{
+		sqlcommon.PostgresLimitIdle, sqlcommon.PostgresLimitLockWait,
+		"LOCK " + t.qualify("idem_outbox") + " IN SHARE UPDATE EXCLUSIVE MODE",
+	})
 }
 
 func (t *Table) create(ctx context.Context) error {
@@ -69,7 +103,7 @@ func (t *Table) create(ctx context.Context) error {
 // createOnPostgres creates the schema too. It takes the lock of Store.Migrate, which may
 // be creating the same one.
 func (t *Table) createOnPostgres(ctx context.Context, tables []string) error {
-	statements := []string{sqlcommon.PostgresLimitIdle, sqlcommon.PostgresMigrationLock}
+	statements := []string{sqlcommon.PostgresLimitIdle, sqlcommon.PostgresMigrationLock, sqlcommon.PostgresLimitLockWait}
 	if t.schema != "" {
 		// Even with IF NOT EXISTS, CREATE SCHEMA needs a right on the whole database.
 		found, err := t.exists(ctx, "SELECT 1 FROM pg_namespace WHERE nspname = @schema::name", params{"schema": t.schema})

@@ -73,6 +73,9 @@ CREATE TABLE IF NOT EXISTS idem_outbox_leases (
 	findIndex: `SELECT 1 FROM information_schema.statistics
 		WHERE table_schema = COALESCE(NULLIF(@schema, ''), DATABASE())
 		AND table_name = 'idem_outbox' AND index_name = 'idem_outbox_lanes'`,
+	// MariaDB heeds the first comment, and MySQL the second. CREATE TABLE IF NOT EXISTS needs no
+	// such limit: it waits only where this read does, and no writer queues behind it.
+	probeLocks: "/*M! SET STATEMENT lock_wait_timeout = 1 FOR */ SELECT /*+ SET_VAR(lock_wait_timeout = 1) */ 1 " + noRows,
 }
 
 // mysqlLiteral leaves no parameters, with which MySQL makes no loose index scan. Text is

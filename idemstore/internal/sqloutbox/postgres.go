@@ -3,6 +3,8 @@ package sqloutbox
 import (
 	"strconv"
 	"strings"
+
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
 
 // PostgresSchema is the Schema of PostgreSQL, as a constant.
@@ -61,6 +63,9 @@ const (
 		WHERE {replan}`
 )
 
+const postgresFindIndex = `SELECT 1 FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
+	WHERE indrelid = to_regclass(@table::text) AND relname = 'idem_outbox_lanes'`
+
 // PostgreSQL is version 14 or newer.
 var PostgreSQL = &Dialect{
 	Schema: PostgresSchema,
@@ -96,6 +101,7 @@ var PostgreSQL = &Dialect{
 	deleteUnlocked: "{delete} " + postgresUnlocked,
 	failUnlocked:   "UPDATE {idem_outbox}" + setFailure + postgresUnlocked,
 	keepExisting:   "ON CONFLICT DO NOTHING",
-	findIndex: `SELECT 1 FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
-		WHERE indrelid = to_regclass(@table::text) AND relname = 'idem_outbox_lanes' AND indisvalid`,
+	findIndex:      postgresFindIndex + " AND indisvalid",
+	// The statements of one query are one transaction.
+	probeLocks: sqlcommon.PostgresLimitLockWait + "; SELECT 1 " + noRows,
 }

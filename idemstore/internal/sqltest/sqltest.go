@@ -65,6 +65,8 @@ func Run(t *testing.T, open func(*testing.T) *Subject) {
 		"WrongTable":         (*Subject).checkWrongTable,
 
 		"MessageThatCostsItsConnection":   (*Subject).checkMessageThatCostsItsConnection,
+		"MigrateBesideALongTransaction":   (*Subject).checkMigrateBesideALongTransaction,
+		"MigrateNamesTheLock":             (*Subject).checkMigrateNamesTheLock,
 		"TriggerRefusesCommit":            (*Subject).checkTriggerRefusesCommit,
 		"ConflictsUseNoAttempt":           (*Subject).checkConflictsUseNoAttempt,
 		"LockTimeoutsUseNoAttempt":        (*Subject).checkLockTimeoutsUseNoAttempt,
