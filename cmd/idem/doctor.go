@@ -21,7 +21,8 @@ func (a *app) doctorCommand() *cobra.Command {
 
 It checks tables, indexes, permissions, a read-only node, settings that lose data, and outboxes
 without a relay or with stuck messages. The permissions are those of the URL's user, so connect as
-the service does. Some checks run only once the tables and permissions are in order.
+the service does. Some checks run only once the tables and permissions are in order. On
+PostgreSQL, the outbox's sequence is checked only for a user who may read it, such as its owner.
 
 An error gives the exit code 4, and warnings alone give 0. Missing tables of one part are only a
 warning if the other part has its tables, unless the part is named.`,

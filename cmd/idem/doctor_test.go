@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -105,6 +106,24 @@ func TestDoctorChecksTheSetup(t *testing.T) {
 			require.Contains(t, requireFindings(t, d.shell, c.finding), c.text)
 		})
 	}
+}
+
+func TestDoctorFindsASequenceThatIsBehind(t *testing.T) {
+	t.Parallel()
+	d := newPostgres(t).migrated(t)
+	_, err := d.enqueue(t, "events", events(3)...).Acquire(t.Context(), "relay", time.Hour)
+	require.NoError(t, err)
+	requireFindings(t, d.shell)
+	restart := "ALTER TABLE " + d.table("idem_outbox") + " ALTER seq RESTART WITH "
+	for _, next := range []string{"1", "3"} {
+		d.exec(t, restart+next)
+		require.Contains(t, requireFindings(t, d.shell, "outbox error schema"), "next value is "+next+", but the greatest seq is 3")
+		_, mend, _ := strings.Cut(d.run(t, exitUnhealthy, "doctor", "outbox").stdout, "run: ")
+		d.exec(t, mend)
+		requireFindings(t, d.shell)
+	}
+	d.exec(t, restart+"4")
+	requireFindings(t, d.shell)
 }
 
 func (d *database) variable(t *testing.T, name string) (value string) {

@@ -2,12 +2,14 @@ package sqlstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	"github.com/idem-go/idem/idemstore/internal/sqloutbox"
 )
 
 // Diagnose returns what is wrong with the claims table: its columns and indexes, the privileges of
@@ -18,9 +20,10 @@ func (s *Store) Diagnose(ctx context.Context) ([]idemstore.Finding, error) {
 }
 
 // DiagnoseOutboxes is [Store.Diagnose] for the tables of the outboxes. It also finds each outbox
-// that has no active relay, or has messages that are parked or keep failing.
+// that has no active relay, or has messages that are parked or keep failing. On PostgreSQL it finds a
+// sequence that is behind the rows, if the user may SELECT from that sequence.
 func (s *Store) DiagnoseOutboxes(ctx context.Context) ([]idemstore.Finding, error) {
-	return s.diagnose(ctx, s.diagnoseOutboxTables, s.diagnoseRelays, s.diagnoseSetup(messagesTable, leasesTable))
+	return s.diagnose(ctx, s.diagnoseOutboxTables, s.diagnoseRelays, s.diagnoseSetup(messagesTable, leasesTable), s.diagnoseSequence)
 }
 
 type diagnosis func(context.Context, *findings) error
@@ -108,12 +111,15 @@ func (s *Store) diagnoseOutboxTables(ctx context.Context, found *findings) error
 	}
 	// MySQL hides the indexes of a table from a user who has no privilege on it.
 	if !found.has(idemstore.FindingPermission) {
-		indexed, err := s.Outbox("").table.HasIndex(ctx)
-		if err != nil {
-			return err
-		}
-		if !indexed {
+		switch err := s.Outbox("").table.CheckIndex(ctx); {
+		case errors.Is(err, sqloutbox.ErrNoIndex):
 			found.add(s.schemaFinding(messagesTable, "the index idem_outbox_lanes is missing"))
+		case errors.Is(err, sqloutbox.ErrInvalidIndex):
+			finding := s.schemaFinding(messagesTable, "the index idem_outbox_lanes is invalid")
+			finding.Fix = "unless it is being built, run: REINDEX INDEX CONCURRENTLY " + s.qualify("idem_outbox_lanes")
+			found.add(finding)
+		case err != nil:
+			return err
 		}
 	}
 	return s.probe(ctx, leasesTable, found)

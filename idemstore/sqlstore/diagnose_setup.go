@@ -121,8 +121,7 @@ var setupChecks = []setupCheck{{
 
 func (s *Store) diagnoseSetup(tables ...probedTable) diagnosis {
 	return func(ctx context.Context, found *findings) error {
-		unreadable := func(f idemstore.Finding) bool { return !f.Warning && f.Kind != idemstore.FindingNoRelay }
-		if slices.ContainsFunc(*found, unreadable) {
+		if found.hasBrokenTable() {
 			return nil
 		}
 		mayLackIndex := found.has(idemstore.FindingSchema) // then finding the oldest claim reads all
@@ -155,10 +154,19 @@ func (s *Store) runCheck(ctx context.Context, check setupCheck, table string, fo
 		return nil
 	})
 	if err != nil {
-		found.add(idemstore.Finding{
-			Kind: idemstore.FindingUnchecked, Warning: true,
-			Problem: fmt.Sprintf("%s: a check of the set-up has failed: %v", qualified, err),
-			Fix:     `compare the table with what "idem schema" prints`,
-		})
+		found.addUnchecked(qualified, err)
 	}
+}
+
+func (f *findings) addUnchecked(table string, err error) {
+	f.add(idemstore.Finding{
+		Kind: idemstore.FindingUnchecked, Warning: true,
+		Problem: fmt.Sprintf("%s: a check of the set-up has failed: %v", table, err),
+		Fix:     `compare the table with what "idem schema" prints`,
+	})
+}
+
+// hasBrokenTable reports whether the tables may not be readable.
+func (f findings) hasBrokenTable() bool {
+	return slices.ContainsFunc(f, func(f idemstore.Finding) bool { return !f.Warning && f.Kind != idemstore.FindingNoRelay })
 }
