@@ -6,6 +6,7 @@ package idemoutbox
 
 import (
 	"context"
+	"iter"
 	"log/slog"
 	"time"
 
@@ -14,6 +15,9 @@ import (
 
 // ageTolerance allows for a database whose clock counts in seconds.
 const ageTolerance = time.Second
+
+// oldAge is far longer than a healthy message waits for its commit and for a relay.
+const oldAge = 10 * time.Second
 
 // drainResult is how a drain has ended.
 type drainResult struct {
@@ -66,11 +70,31 @@ func (r *relayRun) logLeft(d drainResult) {
 	if source, ok := r.Store.(StatsSource); ok {
 		start := time.Now()
 		if stats, err := callStore(r.storeCtx, r, storeTimeout, source.Stats); err == nil {
-			left = stats.Backlog > 0 && d.predatesStop(stats.OldestAge, start)
+			left = stats.Backlog > 0 && d.predatesStop(stats.OldestAge, start) && (!d.finished || r.isStuck(stats))
 			args = append(args, "backlog", stats.Backlog, "parked", stats.Parked, "oldest_age", stats.OldestAge)
 		}
 	}
 	if left {
 		r.log(r.runCtx, slog.LevelWarn, "idemoutbox: the relay has stopped, and leaves messages unpublished", args...)
 	}
+}
+
+// isStuck tells messages that are old, parked or failing from those that other replicas have just committed.
+func (r *relayRun) isStuck(stats Stats) bool {
+	store, ok := r.Store.(failingLister)
+	if !ok || stats.Parked > 0 || stats.OldestAge >= oldAge {
+		return true
+	}
+	failing, err := callStore(r.storeCtx, r, storeTimeout, func(ctx context.Context) (bool, error) {
+		for _, err := range store.AllFailing(ctx) {
+			return true, err
+		}
+		return false, nil
+	})
+	return failing || err != nil
+}
+
+// failingLister is a Store that can tell whether a message is failing, as those of pgstore and sqlstore can.
+type failingLister interface {
+	AllFailing(ctx context.Context) iter.Seq2[Record, error]
 }

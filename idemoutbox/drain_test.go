@@ -4,6 +4,7 @@ package idemoutbox
 
 import (
 	"context"
+	"iter"
 	"testing"
 	"time"
 
@@ -51,6 +52,38 @@ func TestDrain(t *testing.T) {
 				require.Equal(t, c.arrived, h.after(0))
 				require.Equal(t, c.left != "", len(h.log.Lines("leaves messages unpublished", c.left)) == 1, h.log.String())
 			})
+		})
+	}
+}
+
+// lateStore gets a message between the end of the drain and the call of Stats.
+type lateStore struct {
+	*harness
+	late row
+}
+
+func (s lateStore) Stats(context.Context) (Stats, error) {
+	stats := Stats{Backlog: 1, OldestAge: s.late.Age}
+	if s.late.parked {
+		stats.Parked = 1
+	}
+	return stats, nil
+}
+
+func (s lateStore) AllFailing(context.Context) iter.Seq2[Record, error] {
+	return func(yield func(Record, error) bool) { _ = s.late.Attempts > 0 && yield(s.late.Record, nil) }
+}
+
+func TestAFinishedDrainWarnsOnlyOfStuckMessages(t *testing.T) {
+	for name, late := range map[string]row{
+		"new":     {Record: Record{Age: 50 * time.Millisecond}},
+		"old":     {Record: Record{Age: time.Minute}},
+		"parked":  {parked: true},
+		"failing": {Record: Record{Attempts: 1}},
+	} {
+		simulate(t, func(t *testing.T, h *harness) {
+			h.start(Relay{Store: lateStore{h, late}, Drain: time.Minute})()
+			require.Equal(t, name != "new", h.logged("leaves messages unpublished") == 1, name)
 		})
 	}
 }

@@ -77,7 +77,8 @@ func (r *relayRun) keepLease(ctx context.Context, expiry time.Time) (stalledIn s
 // acquireLease is not interrupted by a stop: an abandoned request could reach the database
 // after the release, and keep the other replicas waiting for a whole lease.
 func (r *relayRun) acquireLease(deadline time.Time) (held bool, err error) {
-	defer r.watchForStarvation()()
+	done := r.watchForStarvation()
+	defer func() { done(err) }()
 	return callStore(r.storeCtx, r, min(time.Until(deadline), longStoreTimeout), func(ctx context.Context) (bool, error) {
 		return r.Store.Acquire(ctx, r.token, r.Lease)
 	})

@@ -61,20 +61,23 @@ const (
 	shortWaits = 3
 )
 
-const starvedHint = "if handlers fill the connection pool, give the outbox its own; " +
-	"a pooler such as PgBouncer has one pool for each user and database, so give the outbox its own user there; on SQLite, share one connection"
+const (
+	fullPoolHint = "if handlers fill the connection pool, give the outbox its own; " +
+		"a pooler such as PgBouncer has one pool for each user and database, so give the outbox its own user there; on SQLite, share one connection"
+	freePoolHint = "the database may be slow; behind a pooler such as PgBouncer, the outbox needs its own user; on SQLite, share one connection"
+)
 
 // watchForStarvation times a call of Acquire, which ends with done.
-func (r *relayRun) watchForStarvation() (done func()) {
+func (r *relayRun) watchForStarvation() (done func(error)) {
 	var inUse, limit int
 	store, ok := r.Store.(SQLStore)
 	if ok {
 		_ = r.catchPanic(r.runCtx, "Store", func() { inUse, limit = store.PoolUsage() })
 	}
-	start := time.Now()
-	return func() {
+	start, full := time.Now(), limit > 0 && inUse >= limit
+	return func(err error) {
 		waited := time.Since(start)
-		if limit > 0 && inUse >= limit && waited >= shortWait {
+		if full && waited >= shortWait {
 			r.starvedInARow++
 		} else {
 			r.starvedInARow = 0
@@ -82,7 +85,13 @@ func (r *relayRun) watchForStarvation() (done func()) {
 		if starved := waited >= longWait || r.starvedInARow >= shortWaits; !starved || !r.starvedLog.Allow(logInterval) {
 			return
 		}
-		args := []any{"waited", waited, "hint", starvedHint}
+		args := []any{"waited", waited}
+		switch {
+		case full || !ok:
+			args = append(args, "hint", fullPoolHint)
+		case err == nil: // otherwise the logged error names the cause
+			args = append(args, "hint", freePoolHint)
+		}
 		if ok {
 			args = append(args, "pool_in_use", inUse, "pool_limit", limit)
 		}

@@ -100,19 +100,24 @@ func TestAStarvedRelayNamesThePool(t *testing.T) {
 	for name, c := range map[string]struct {
 		wait            time.Duration
 		inUse, warnings int
+		err             error
+		hint            string
 	}{
-		"short waits at a full pool": {100 * time.Millisecond, 4, 1},
-		"a long wait":                {2 * time.Second, 1, 1},
-		"a distant database":         {100 * time.Millisecond, 1, 0},
-		"a full pool that is quick":  {time.Millisecond, 4, 0},
+		"short waits at a full pool": {100 * time.Millisecond, 4, 1, nil, fullPoolHint},
+		"a long wait":                {2 * time.Second, 1, 1, nil, freePoolHint},
+		"a timeout at a full pool":   {2 * time.Second, 4, 1, errDown, fullPoolHint},
+		"an outage":                  {2 * time.Second, 0, 1, errDown, ""},
+		"a distant database":         {100 * time.Millisecond, 1, 0, nil, ""},
+		"a full pool that is quick":  {time.Millisecond, 4, 0, nil, ""},
 	} {
 		simulate(t, func(t *testing.T, h *harness) {
 			h.start(Relay{Store: &sqlStore{inUse: c.inUse, Store: faultyStore{h, func(context.Context, string) error {
 				time.Sleep(c.wait)
-				return nil
+				return c.err
 			}}}})
 			h.after(defaultLease)
 			require.Equal(t, c.warnings, h.logged("pool_limit=4"), name)
+			require.Equal(t, c.hint != "", h.logged(`hint="`+c.hint) > 0, name)
 		})
 	}
 }
