@@ -200,3 +200,31 @@ func TestFiveDeploysUnderABacklog(t *testing.T) {
 		}
 	}
 }
+
+// If next waited for a message that handOver has just taken, Run would never return.
+func TestNextDoesNotWaitForWhatAHandoverHasTaken(t *testing.T) {
+	testkit.Slow(t)
+	s := &session{deliveries: make(chan *Delivery, 1), life: t.Context()}
+	stopped, stop := context.WithCancel(t.Context())
+	stop()
+	go func() {
+		for s.life.Err() == nil {
+			select {
+			case <-s.deliveries:
+			default:
+			}
+		}
+	}()
+	returned := make(chan struct{})
+	go func() {
+		defer close(returned)
+		for range 1_000_000 {
+			select {
+			case s.deliveries <- nil:
+			default:
+			}
+			_, _ = s.next(stopped)
+		}
+	}()
+	testkit.Receive(t, "the return of next", returned)
+}

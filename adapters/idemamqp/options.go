@@ -90,6 +90,9 @@ func WithBinding(exchange, key string) Option {
 // have failed go back only when Run returns. A stop counts as one delivery of each requeued message,
 // and one message of the queue may count another. If the queue expires when it is unused, that time
 // can begin at the cancel.
+//
+// A copy of a message that is still running goes back too. Unless the replicas share a guard or an inbox,
+// another replica runs it, possibly beside the original.
 func WithHandover() Option { return func(c *config) { c.handover = true } }
 
 // WithDeadLetterQueue makes Reject publish the message to a queue, with the headers idem-origin

@@ -171,8 +171,10 @@ func (s *session) next(ctx context.Context) (*Delivery, error) {
 	if s.life.Err() != nil {
 		return nil, context.Cause(s.life)
 	}
-	if len(s.deliveries) > 0 { // much cheaper than the select
-		return <-s.deliveries, nil
+	select { // much cheaper than the select below
+	case d := <-s.deliveries:
+		return d, nil
+	default:
 	}
 	select {
 	case d := <-s.deliveries:
