@@ -28,6 +28,12 @@ func (t *Table) Migrate(ctx context.Context) error {
 
 func (t *Table) migrate(ctx context.Context) error {
 	var createErr error
+	contended := false
+	mend := func(ctx context.Context) error {
+		err := t.mend(ctx, contended)
+		contended = contended || sqlcommon.IsLocked(err)
+		return err
+	}
 	for attempt := 0; ; attempt++ {
 		verifyErr := sqlcommon.RetryLocked(ctx, t.timeout, t.verify)
 		switch {
@@ -38,7 +44,7 @@ func (t *Table) migrate(ctx context.Context) error {
 		case attempt == migrateAttempts:
 			return cmp.Or(createErr, verifyErr)
 		}
-		if createErr = sqlcommon.RetryLocked(ctx, t.timeout, t.mend); ctx.Err() != nil {
+		if createErr = sqlcommon.RetryLocked(ctx, t.timeout, mend); ctx.Err() != nil {
 			return createErr
 		}
 	}
@@ -67,7 +73,7 @@ func hasWaited(err error) bool {
 }
 
 // mend looks at the tables again, since another node may have created them during a wait for a lock.
-func (t *Table) mend(ctx context.Context) error {
+func (t *Table) mend(ctx context.Context, contended bool) error {
 	switch err := t.verify(ctx); {
 	case errors.Is(err, ErrInvalidIndex):
 		if buildErr := t.awaitIndexBuild(ctx); buildErr != nil {
@@ -77,7 +83,7 @@ func (t *Table) mend(ctx context.Context) error {
 	case err == nil, hasWaited(err):
 		return err
 	}
-	return t.create(ctx)
+	return t.create(ctx, contended)
 }
 
 // awaitIndexBuild asks for the lock that CREATE INDEX CONCURRENTLY holds while its index is invalid.
@@ -89,10 +95,10 @@ func (t *Table) awaitIndexBuild(ctx context.Context) error {
 	})
 }
 
-func (t *Table) create(ctx context.Context) error {
+func (t *Table) create(ctx context.Context, contended bool) error {
 	statements := strings.Split(strings.TrimSpace(t.dialect.Schema), ";\n")
 	if t.dialect == PostgreSQL {
-		return t.createOnPostgres(ctx, statements)
+		return t.createOnPostgres(ctx, statements, contended)
 	}
 	for i, statement := range statements {
 		statements[i] = strings.Replace(statement, "IF NOT EXISTS ", "IF NOT EXISTS "+t.qualify(""), 1)
@@ -102,8 +108,12 @@ func (t *Table) create(ctx context.Context) error {
 
 // createOnPostgres creates the schema too. It takes the lock of Store.Migrate, which may
 // be creating the same one.
-func (t *Table) createOnPostgres(ctx context.Context, tables []string) error {
+func (t *Table) createOnPostgres(ctx context.Context, tables []string, contended bool) error {
 	statements := []string{sqlcommon.PostgresLimitIdle, sqlcommon.PostgresMigrationLock, sqlcommon.PostgresLimitLockWait}
+	if contended {
+		// Several nodes would fill each other's pauses. This one holds them all up, so the writers go on.
+		statements = append(statements, "SELECT pg_sleep(1)")
+	}
 	if t.schema != "" {
 		// Even with IF NOT EXISTS, CREATE SCHEMA needs a right on the whole database.
 		found, err := t.exists(ctx, "SELECT 1 FROM pg_namespace WHERE nspname = @schema::name", params{"schema": t.schema})

@@ -45,6 +45,12 @@ func (s *Subject) checkMigrateBesideALongTransaction(t *testing.T) {
 	migrated, _ := inBackground(t, migrate)
 	s.awaitWaiting(t, true)
 	wantError(t, s.run(t.Context(), "k", s.Enqueue), nil)
+	if testkit.SlowTier {
+		testkit.Eventually(t, "a pause that holds up the other replicas too", func() bool {
+			return s.Count(`pg_stat_activity JOIN pg_locks USING (pid)
+				WHERE datname = current_database() AND wait_event = 'PgSleep' AND locktype = 'advisory' AND granted`) > 0
+		})
+	}
 	release()
 	wantError(t, testkit.Receive(t, "Migrate", migrated), nil)
 }
