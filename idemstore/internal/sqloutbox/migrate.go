@@ -13,7 +13,7 @@ import (
 )
 
 // migrateAttempts allows for other nodes that create the schema and the tables at the same
-// time, when IF NOT EXISTS can fail. Each attempt also has the whole timeout to wait for a lock.
+// time, when IF NOT EXISTS can fail. A wait for a lock may last as many call timeouts.
 const migrateAttempts = 3
 
 // Migrate creates what is missing, and fails if the tables then lack a column or the index.
@@ -27,25 +27,32 @@ func (t *Table) Migrate(ctx context.Context) error {
 }
 
 func (t *Table) migrate(ctx context.Context) error {
-	var createErr error
 	contended := false
-	mend := func(ctx context.Context) error {
+	return sqlcommon.RetryLocked(ctx, migrateAttempts*t.timeout, func(ctx context.Context) error {
 		err := t.mend(ctx, contended)
-		contended = contended || sqlcommon.IsLocked(err)
+		contended = true // for the next call, which follows only a wait for a lock
 		return err
-	}
+	})
+}
+
+// mend creates what is missing. It returns at once after a wait for a lock.
+func (t *Table) mend(ctx context.Context, contended bool) error {
+	var err error
 	for attempt := 0; ; attempt++ {
-		verifyErr := sqlcommon.RetryLocked(ctx, t.timeout, t.verify)
-		switch {
-		case verifyErr == nil:
-			return nil
-		case ctx.Err() != nil:
-			return errors.Join(verifyErr, createErr)
+		switch fault := t.verify(ctx); {
+		case fault == nil, sqlcommon.IsLocked(fault):
+			return fault
 		case attempt == migrateAttempts:
-			return cmp.Or(createErr, verifyErr)
+			return cmp.Or(err, fault)
+		case errors.Is(fault, ErrInvalidIndex):
+			if err = t.awaitIndexBuild(ctx); err != nil {
+				err = fmt.Errorf("%w: %w", fault, err)
+			}
+		default:
+			err = t.create(ctx, contended)
 		}
-		if createErr = sqlcommon.RetryLocked(ctx, t.timeout, mend); ctx.Err() != nil {
-			return createErr
+		if sqlcommon.IsLocked(err) {
+			return err
 		}
 	}
 }
@@ -55,7 +62,7 @@ const noRows = "FROM {idem_outbox} m, {idem_outbox_leases} l WHERE 1 = 0"
 func (t *Table) verify(ctx context.Context) error {
 	if t.dialect.probeLocks != "" {
 		// Any other error is left to the plain read below, which every driver can send.
-		if _, err := t.exec(ctx, "migrate", t.dialect.probeLocks, nil); hasWaited(err) {
+		if _, err := t.exec(ctx, "migrate", t.dialect.probeLocks, nil); sqlcommon.IsLocked(err) || errors.Is(err, sqlcommon.ErrNoResponse) {
 			return err
 		}
 	}
@@ -65,25 +72,6 @@ func (t *Table) verify(ctx context.Context) error {
 		return err
 	}
 	return t.CheckIndex(ctx)
-}
-
-// hasWaited reports whether a statement has given up on a lock or a response, as the next one would.
-func hasWaited(err error) bool {
-	return sqlcommon.IsLocked(err) || errors.Is(err, sqlcommon.ErrNoResponse)
-}
-
-// mend looks at the tables again, since another node may have created them during a wait for a lock.
-func (t *Table) mend(ctx context.Context, contended bool) error {
-	switch err := t.verify(ctx); {
-	case errors.Is(err, ErrInvalidIndex):
-		if buildErr := t.awaitIndexBuild(ctx); buildErr != nil {
-			return fmt.Errorf("%w: %w", err, buildErr)
-		}
-		return nil // the next verify tells whether the index has become valid
-	case err == nil, hasWaited(err):
-		return err
-	}
-	return t.create(ctx, contended)
 }
 
 // awaitIndexBuild asks for the lock that CREATE INDEX CONCURRENTLY holds while its index is invalid.
