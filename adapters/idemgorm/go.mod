@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261227091220-45d26ea8c0fe
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261227070957-11157120c3c6
+	github.com/idem-go/idem v0.0.0-20261227200213-d2e4c742ef8a
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261227140748-bfd252c2a243
 	gorm.io/gorm v1.31.2
 )
 
