@@ -77,14 +77,13 @@ func (e BatchErrors) Unwrap() []error {
 // [BatchErrors].
 //
 // Retries never share a call with new messages. After a Transient error they have batches of their
-// own, which shrink by half while they keep failing, and grow again when one succeeds. After any
-// other failure, or a timeout, a message's retries run alone.
+// own, which shrink while they fail, and grow when one succeeds. After any other failure, or a
+// timeout, a message's retries run alone.
 //
-// While most batches of new messages fail with Transient errors, calls pause for up to a second, and
-// a batch of retries waits that long to fill. If only some messages fail, such as those of one tenant,
-// new messages go on as long as most batches succeed. But the healthy messages of a failed batch wait
-// for one or more backoffs, and may need a call each, which can use up an API's quota. To avoid that,
-// return Transient for just the affected messages, in BatchErrors.
+// An outage begins when seven more batches of new messages have failed with Transient errors than have
+// succeeded. Calls then pause for up to a second, and batches of retries wait that long to fill. If one
+// tenant can be down, return Transient for just its messages, in BatchErrors, or the others wait with
+// them. If an API has a quota, wait for a rate limiter in handle.
 //
 // The context of a call has the values of its first message's, and ends when that of any of its
 // messages does. The failures of such a call use no attempt, unless it had just one message. Each call

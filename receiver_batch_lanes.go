@@ -2,6 +2,7 @@ package idem
 
 import (
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -11,18 +12,13 @@ import (
 )
 
 const (
-	batchLinger     = 50 * time.Millisecond
-	batchRefill     = 2 * time.Millisecond
-	firstBatchPause = 5 * time.Millisecond
-	maxBatchPause   = time.Second
+	batchLinger   = 50 * time.Millisecond
+	batchRefill   = 2 * time.Millisecond
+	maxBatchPause = time.Second
 
-	// So many failures in a row don't shrink the batches of retries. Any call may fail by chance, and in
-	// an outage more calls would only prolong it.
-	chanceFailures = 2
-	outageFailures = 8
-
-	// New messages don't pause up to this freshDeficit, which a few down messages can cause by chance.
-	chanceDeficit = 4
+	// Above chanceDeficit there is an outage. A few messages that are down can cause that much by chance.
+	chanceDeficit = 6
+	maxDeficit    = 12
 )
 
 // batchLanes decides when the messages of a [Batch] are called, and with which others. New messages
@@ -34,14 +30,13 @@ type batchLanes[D Delivery] struct {
 	fresh, retries *batch.Queue[*member[D]]
 	aloneCalls     semaphore.Semaphore // retries that run alone may hang, so they leave a call to the others, if there are several
 
-	failures      atomic.Int64 // of both lanes' batches in an outage, since a message last succeeded
-	retryFailures atomic.Int64 // batches of retries that have failed in a row, outside an outage
-	retrySize     atomic.Int64 // the most messages in the next batch of retries
+	mu        sync.Mutex
+	retrySize atomic.Int64 // the most messages in a batch of retries; their queue reads it without mu
+	failing   time.Time    // of the first failed call since a message last succeeded, or zero
 
-	// freshDeficit is by how many the failed batches of new messages outnumber those that have succeeded
-	// since, up to outageFailures. One success can't end an outage, since a quota lets some calls through.
-	freshDeficit atomic.Int64
-	outageBegan  atomic.Pointer[time.Time] // stored before freshDeficit rises from 0
+	// deficit is by how many the failed batches of new messages outnumber those that have succeeded since.
+	// Retries don't count, since they also keep failing while just a few messages are down.
+	deficit int
 }
 
 func newBatchLanes[D Delivery](size, concurrency int, call func([]*member[D]) []error) *batchLanes[D] {
@@ -78,70 +73,60 @@ func (l *batchLanes[D]) await(m *member[D]) error {
 	return <-m.result
 }
 
-// inOutage asks only the new messages, since retries also keep failing while just a few messages are down.
-func (l *batchLanes[D]) inOutage() bool { return l.freshDeficit.Load() > 0 }
-
-// runFresh gives the batches of retries longer to fill in an outage. Otherwise small batches in both
-// lanes could use up a quota, and its refusals would keep them small. New messages must not wait longer
-// themselves, since a larger batch is more likely to have one that is down. For the same reason they
-// don't pause after a few failures, however many retries have failed meanwhile.
+// runFresh lets the batches of retries fill in an outage. Otherwise small batches in both lanes could
+// use up a quota, and its refusals would keep them small. One success doesn't end an outage, since a
+// quota lets some calls through.
 func (l *batchLanes[D]) runFresh(members []*member[D]) {
-	switch succeeded, down := summarize(l.call(members)); {
-	case succeeded:
-		l.failures.Store(0)
-		l.freshDeficit.Store(max(0, l.freshDeficit.Load()-1))
-	case down:
-		deficit := l.freshDeficit.Load() + 1
-		if deficit == 1 {
-			now := time.Now()
-			l.outageBegan.Store(&now)
-		}
-		l.freshDeficit.Store(min(deficit, outageFailures))
-		if failures := l.failures.Add(1); deficit > chanceDeficit {
-			l.pause(l.fresh, failures)
-		}
-	}
-	if l.inOutage() {
-		l.retries.SetLinger(maxBatchPause)
-	} else {
-		l.retries.SetLinger(batchLinger)
-	}
-}
-
-// runRetries adapts the size of their batches. Among messages that are down, each retry soon runs alone,
-// so that a healthy one gets through. After an outage the batches are full again within a few calls.
-func (l *batchLanes[D]) runRetries(members []*member[D]) {
-	n, wasAlone := int64(len(members)), members[0].runsAlone()
 	succeeded, down := summarize(l.call(members))
-	shrink := false
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	switch {
 	case succeeded:
-		l.failures.Store(0)
-	case down && l.inOutage():
-		failures := l.failures.Add(1)
-		l.pause(l.retries, failures)
-		shrink = failures > outageFailures
-	case down && !wasAlone:
-		shrink = l.retryFailures.Add(1) > chanceFailures
-	}
-	switch {
-	case wasAlone:
-	case succeeded:
-		l.retryFailures.Store(0)
-		l.retrySize.Store(min(max(l.retrySize.Load(), 2*n), int64(l.size)))
-	case shrink:
-		l.retrySize.Store(max(1, n/2))
+		l.failing = time.Time{}
+		if l.deficit = max(0, l.deficit-1); l.deficit <= chanceDeficit {
+			l.retries.SetLinger(batchLinger)
+		}
+	case down:
+		pause := l.noteFailureLocked()
+		if l.deficit = min(l.deficit+1, maxDeficit); l.deficit > chanceDeficit {
+			l.retrySize.Store(int64(l.size))
+			l.retries.SetLinger(maxBatchPause)
+			l.fresh.Pause(pause)
+		}
 	}
 }
 
-// pause follows a batch that has failed in an outage. Such calls fail quickly, and without a pause they
-// would follow each other too fast to fill. A pause is at most about as long as the outage has lasted, since
-// concurrent calls fail many times even in a short one.
-func (l *batchLanes[D]) pause(lane *batch.Queue[*member[D]], failures int64) {
-	if failures > 1 {
-		longest := min(time.Since(*l.outageBegan.Load()), maxBatchPause)
-		lane.Pause(backoff.Exponential(int(failures), firstBatchPause, longest))
+// runRetries adapts the size of their batches. Among messages that are down, they shrink until a healthy
+// one gets through. They shrink more slowly than they grow, so a quota that refuses some leaves them large.
+func (l *batchLanes[D]) runRetries(members []*member[D]) {
+	n, wasAlone := len(members), members[0].runsAlone()
+	succeeded, down := summarize(l.call(members))
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	size := int(l.retrySize.Load())
+	switch {
+	case succeeded:
+		l.failing = time.Time{}
+		size = min(max(size, 2*n), l.size)
+	case down:
+		if pause := l.noteFailureLocked(); l.deficit > 0 {
+			l.retries.Pause(pause)
+		}
+		size = max(1, size*4/5)
 	}
+	if !wasAlone {
+		l.retrySize.Store(int64(size))
+	}
+}
+
+// noteFailureLocked returns the pause after a failed call, which is about as long as all calls have failed.
+// Such calls fail quickly, and without a pause they would follow each other too fast to fill.
+func (l *batchLanes[D]) noteFailureLocked() time.Duration {
+	if l.failing.IsZero() {
+		l.failing = time.Now()
+		return 0
+	}
+	return backoff.Exponential(1, time.Since(l.failing), maxBatchPause)
 }
 
 // summarize reports whether any message of a batch has succeeded, and whether any has a Transient error.

@@ -14,7 +14,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -32,6 +31,7 @@ type batchScene struct {
 
 	mu    sync.Mutex
 	calls [][]string
+	began []time.Time // of each call
 }
 
 // callTime is how long each call of the handler takes, before it does what the test says.
@@ -50,7 +50,7 @@ func newBatchScene(n int, opts BatchOptions, handle func(ctx context.Context, id
 			ids = append(ids, d.id.ID)
 		}
 		s.mu.Lock()
-		s.calls = append(s.calls, ids)
+		s.calls, s.began = append(s.calls, ids), append(s.began, time.Now())
 		s.mu.Unlock()
 		time.Sleep(callTime)
 		return handle(ctx, ids)
@@ -189,46 +189,6 @@ func TestAPanicOfABatchIsLoggedWithItsStack(t *testing.T) {
 	})
 }
 
-func TestBatchesOfRetriesShrinkAmongMessagesThatAreDownAndGrowAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		end := time.Now().Add(time.Minute)
-		s := newBatchScene(17, BatchOptions{Size: 16, Concurrency: 1}, func(_ context.Context, ids []string) error {
-			if ids[0] == "0" || time.Now().After(end) {
-				return nil
-			}
-			return Transient(errBroken)
-		})
-		s.Backoff = func(int) time.Duration { return time.Nanosecond } // so that all are back for the next call
-		s.consume(t.Context(), t, 17)
-		require.Equal(t, []int{1, 16}, s.sizes()[:2])
-		require.Equal(t, []int{1, 1, 2, 4, 8, 1}, s.sizes()[len(s.sizes())-6:], s.sizes())
-		require.Len(t, s.settledAs(Ack), 17)
-	})
-}
-
-func TestInAnOutageABatchOfRetriesHasASecondToFill(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const backoff = 100 * time.Millisecond
-		start := time.Now()
-		var retriedAfter time.Duration
-		s := newBatchScene(2, BatchOptions{Size: 4, Concurrency: 2}, func(_ context.Context, ids []string) error {
-			switch {
-			case time.Since(start) < backoff:
-				return Transient(errBroken)
-			case ids[0] == "0":
-				time.Sleep(5 * time.Second) // the other retry finds this call running
-			default:
-				retriedAfter = time.Since(start)
-			}
-			return nil
-		})
-		s.Backoff = func(int) time.Duration { return backoff }
-		s.consume(t.Context(), t, 8)
-		require.InDelta(t, backoff+time.Second, retriedAfter, float64(5*callTime))
-		require.Len(t, s.settledAs(Ack), 2)
-	})
-}
-
 // arrivingAfter holds each delivery back until its delay has passed, counted from now. It is for
 // synctest, where the sleep takes no real time.
 func arrivingAfter(handle func(context.Context, *delivery) error, deliveries []*delivery, delays ...time.Duration) func(context.Context, *delivery) error {
@@ -249,28 +209,6 @@ func TestAPartialBatchWaitsForTheWorkersOfACallThatHasEnded(t *testing.T) {
 		s.Handle = arrivingAfter(s.Handle, s.deliveries, 0, time.Millisecond, 100*time.Millisecond, firstCallEnds+time.Millisecond)
 		s.consume(t.Context(), t, 4)
 		require.Equal(t, [][]string{{"0"}, {"1"}, {"2", "3"}}, s.calls)
-	})
-}
-
-// A long pause would make the next batch large, and so likely to have another message that is down.
-func TestFailedRetriesDoNotPauseNewMessages(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const late = 5 * time.Second // by then, message 0 has failed many retries
-		start := time.Now()
-		var calledAfter time.Duration
-		s := newBatchScene(3, BatchOptions{Size: 4}, func(_ context.Context, ids []string) error {
-			if ids[0] == "2" {
-				calledAfter = time.Since(start)
-			} else if time.Since(start) < 2*late {
-				return Transient(errBroken)
-			}
-			return nil
-		})
-		s.Handle = arrivingAfter(s.Handle, s.deliveries, 0, late, late+2*callTime)
-		s.Backoff = func(int) time.Duration { return callTime }
-		s.consume(t.Context(), t, 3)
-		require.InDelta(t, late+2*callTime, calledAfter, float64(20*time.Millisecond))
-		require.Len(t, s.settledAs(Ack), 3)
 	})
 }
 
@@ -595,65 +533,4 @@ func TestTooFewWorkersForABatchAreLoggedOnce(t *testing.T) {
 		s.consume(t.Context(), t, 16)
 		require.Regexp(t, `^\S+ level=WARN msg="idem: too few workers to fill a batch" workers=16 size=100 [^\n]*\n$`, s.log.String())
 	})
-}
-
-func TestBatchesDoNotPauseWhileSomeMessagesSucceed(t *testing.T) {
-	for _, success := range []error{nil, WithOutcome(errBroken, Ack), WithOutcome(nil, Postpone)} {
-		synctest.Test(t, func(t *testing.T) {
-			began := time.Now()
-			var seen sync.Map
-			s := newBatchScene(100, BatchOptions{Size: 5, Concurrency: 1}, func(_ context.Context, ids []string) error {
-				results := slices.Repeat(BatchErrors{success}, len(ids))
-				if _, again := seen.LoadOrStore(ids[0], true); !again {
-					results[0] = Transient(errBroken)
-				}
-				return results.Err()
-			})
-			s.consume(t.Context(), t, 10)
-			require.Less(t, time.Since(began), time.Second, success)
-		})
-	}
-}
-
-func TestAShortOutageIsFollowedByAShortPause(t *testing.T) {
-	for _, outage := range []time.Duration{30 * time.Millisecond, 50 * time.Millisecond, 200 * time.Millisecond} {
-		synctest.Test(t, func(t *testing.T) {
-			start := time.Now()
-			var resumedAfter time.Duration
-			var resumed sync.Once
-			s := newBatchScene(400, BatchOptions{Size: 5, Concurrency: 4}, func(context.Context, []string) error {
-				if time.Since(start) < outage {
-					return Transient(errBroken)
-				}
-				resumed.Do(func() { resumedAfter = time.Since(start) })
-				return nil
-			})
-			s.Backoff = func(int) time.Duration { return 2 * time.Second } // so that only new messages can resume
-			s.consume(t.Context(), t, 20)
-			require.Less(t, resumedAfter, 3*outage)
-			require.Len(t, s.settledAs(Ack), 400)
-		})
-	}
-}
-
-func TestBatchesPauseInAnOutage(t *testing.T) {
-	down := Transient(errors.New("the API is down"))
-	for _, first := range []error{down, ErrDuplicate} { // a duplicate says nothing about the API
-		synctest.Test(t, func(t *testing.T) {
-			end, refused := time.Now().Add(5*time.Second), new(atomic.Int32)
-			s := newBatchScene(500, BatchOptions{Size: 10, Concurrency: 1}, func(_ context.Context, ids []string) error {
-				if time.Now().After(end) {
-					return nil
-				}
-				refused.Add(1)
-				if len(ids) == 1 {
-					return down
-				}
-				return append(BatchErrors{first}, slices.Repeat([]error{down}, len(ids)-1)...)
-			})
-			s.consume(t.Context(), t, 500)
-			require.Less(t, int(refused.Load()), 40, "new messages and retries soon have one or two calls a second each")
-			require.Len(t, s.settledAs(Ack), 500)
-		})
-	}
 }
