@@ -29,15 +29,19 @@ type DBTX interface {
 //
 // Unlike a pool, the transaction is one connection, and its Begin is a savepoint:
 //
-//   - Two calls at once, from goroutines, fail the work, even if it ignores their errors.
-//   - A call fails while rows or the results of a batch are open.
+//   - Two calls at once fail the work, even if it ignores their errors. They come from goroutines, or
+//     from inside a call, as when a tracer or a driver.Valuer queries through DB.
+//   - A call fails while rows or the results of a batch are open. If that call is the Rollback of a
+//     savepoint, the work fails rather than commit a write of the savepoint.
 //   - The work fails if it uses a savepoint after an older one has ended, or commits one whose write
 //     another's rollback has undone.
 //   - The store warns if the work alternates between savepoints, updates in one after an UPDATE beside
 //     it, leaves one open, or rolls back a write that was made beside it. It can't see the writes of a function
 //     in a SELECT.
 //
-// Calls through the Conn or the LargeObjects of the transaction are not checked.
+// Calls through the Conn or the LargeObjects of the transaction are not checked. Since the work may
+// keep what these two methods return, the connection is closed when the transaction ends: work that
+// calls one of them costs a new connection each time.
 func DB(ctx context.Context, pool *pgxpool.Pool) DBTX {
 	if t := transactionOn(ctx, pool); t != nil {
 		return t.managed
@@ -51,7 +55,7 @@ func DB(ctx context.Context, pool *pgxpool.Pool) DBTX {
 
 // Tx returns the transaction on pool that ctx belongs to, for functions that want a
 // pgx.Tx. Its Commit and Rollback return an error: it ends when the work returns. Elsewhere,
-// and after the commit, ok is false.
+// and after the commit, ok is false. Its Conn and LargeObjects cost a new connection, as [DB] explains.
 func Tx(ctx context.Context, pool *pgxpool.Pool) (tx pgx.Tx, ok bool) {
 	if t := transactionOn(ctx, pool); t != nil {
 		return t.managed, true

@@ -23,10 +23,12 @@ var (
 		"return that error, or run a statement that may fail in a savepoint, with Begin")
 	errInUse = errors.New("pgstore: the work returned while its transaction was still in use; " +
 		"close rows and batches, scan each QueryRow, and wait for goroutines")
-	errConcurrent = errors.New("pgstore: goroutines of the work made two calls at once, but its transaction is one connection; " +
-		"make the calls one after another")
-	errRowsOpen = errors.New("pgstore: conn busy: a call came while rows were open, in a loop over them or from goroutines, " +
+	errConcurrent = errors.New("pgstore: the work made two calls at once, from goroutines or inside a call (in a tracer or a Valuer), " +
+		"but its transaction is one connection; make the calls one after another")
+	errRowsOpen = errors.New("pgstore: conn busy: a call came while rows were open, in a loop over them, inside a call or from goroutines, " +
 		"but the work's transaction is one connection; collect the rows first, and make the calls one after another")
+	errEndRefused = errors.New("pgstore: a savepoint's Commit or Rollback was refused because rows were open, so its writes must not commit; " +
+		"close the rows first")
 	errSavepointOrder = errors.New("pgstore: a savepoint was used after an older one had ended, and with it the newer; " +
 		"in the work each Begin is a savepoint, so end them in reverse order, and not from goroutines")
 	errSiblingRollback = errors.New("pgstore: the rollback of a savepoint has undone a write of another one; " +

@@ -56,6 +56,26 @@ func (o order) numbers() pgx.Rows {
 	return rows
 }
 
+// inLoop calls fn at the first row of a query through db.
+func (o order) inLoop(db DBTX, fn func(context.Context) error) {
+	rows, _ := db.Query(o, "SELECT 1")
+	defer rows.Close()
+	rows.Next()
+	_ = fn(o)
+}
+
+type allRows struct{}
+
+func (allRows) ScanRow(rows pgx.Rows) error {
+	for rows.Next() {
+	}
+	return rows.Err()
+}
+
+type valueFunc func() error
+
+func (f valueFunc) Value() (driver.Value, error) { return "value", f() }
+
 // inParallel calls fn three times in an errgroup.
 func (o order) inParallel(fn func(o order, i int) error) error {
 	group, ctx := errgroup.WithContext(o)
@@ -94,6 +114,10 @@ var ordinaryHandlers = map[string]struct {
 		defer unreadable.Close()
 		unreadable.Next()
 		_ = unreadable.Scan(new(bool))
+		scanned := o.numbers()
+		defer scanned.Close()
+		scanned.Next()
+		_ = scanned.Scan(allRows{})
 		_, _ = o.db().Query(o, "SELECT $1::int", struct{}{})
 		defer o.db().SendBatch(o, new(pgx.Batch)).Close()
 		if err := o.db().QueryRow(o, "SELECT 1 WHERE false").Scan(nil); !errors.Is(err, pgx.ErrNoRows) {
@@ -161,6 +185,26 @@ var ordinaryHandlers = map[string]struct {
 		}
 		return nil
 	}},
+	"a Rollback in a loop over rows": {fails: "Commit or Rollback was refused", handle: func(o order) error {
+		tx := o.begin()
+		defer o.inLoop(tx, tx.Rollback)
+		return o.write(tx, "undone")
+	}},
+	"a Rollback in a loop over other rows, and a Commit": {fails: "Commit or Rollback was refused", handle: func(o order) error {
+		tx := o.begin()
+		defer tx.Commit(o)
+		defer o.inLoop(o.db(), tx.Rollback)
+		return pgx.BeginFunc(o, tx, func(inner pgx.Tx) error { return o.write(inner, "undone") })
+	}},
+	"a Commit in a loop over its rows": {fails: "Commit or Rollback was refused", handle: func(o order) error {
+		tx := o.begin()
+		defer o.inLoop(tx, tx.Commit)
+		return o.write(tx, "undone")
+	}},
+	"a Valuer that queries": {fails: "inside a call", handle: func(o order) error {
+		_, err := o.db().Exec(o, "SELECT $1::text", valueFunc(func() error { return o.write(o.db(), "inner") }))
+		return err
+	}},
 	"a statement's error that is passed over": {fails: "in a savepoint", handle: func(o order) error {
 		_, _ = o.db().Exec(o, "SELECT 1 / 0")
 		return o.write(o.db(), "after")
@@ -191,6 +235,17 @@ var ordinaryHandlers = map[string]struct {
 			_ = o.write(o.db(), "line")
 		}
 		return nil
+	}},
+	"ends in loops over rows that commit nothing wrong": {warns: warnRefused, handle: func(o order) error {
+		undone := o.begin()
+		err := o.write(undone, "undone")
+		o.inLoop(undone, undone.Rollback)
+		_ = undone.Rollback(o)
+		read := o.begin()
+		o.inLoop(read, read.Rollback)
+		kept := o.begin()
+		defer o.inLoop(o.db(), kept.Commit)
+		return errors.Join(err, o.write(kept, "kept"), o.write(o.db(), "after"))
 	}},
 	"two transactions in turns": {warns: warnAlternates, handle: func(o order) error {
 		first, second := o.begin(), o.begin()
@@ -319,14 +374,12 @@ func TestAnOutageAfterAnIgnoredRefusalUsesNoAttempt(t *testing.T) {
 	assert.ErrorIs(t, err, idemstore.ErrUnavailable)
 }
 
-type panickingValue struct{}
-
-func (panickingValue) Value() (driver.Value, error) { panic("no value") }
-
 func TestARecoveredPanicOfAQueryFreesTheConnection(t *testing.T) {
 	a := newApp(t)
 	a.first("k", func(ctx context.Context) ([]byte, error) {
-		assert.Panics(t, func() { DB(ctx, a.pool).QueryRow(ctx, "SELECT $1::text", panickingValue{}) })
+		assert.Panics(t, func() {
+			DB(ctx, a.pool).QueryRow(ctx, "SELECT $1::text", valueFunc(func() error { panic("no value") }))
+		})
 		return a.pay(ctx)
 	})
 }

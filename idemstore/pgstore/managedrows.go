@@ -40,7 +40,7 @@ func (r *managedRows) Next() bool {
 
 func (r *managedRows) Scan(dest ...any) error {
 	err := r.Rows.Scan(dest...)
-	if err != nil {
+	if err != nil || !r.closed && !r.tx.owner.pg.IsBusy() { // a RowScanner may have read all rows
 		r.Close()
 	}
 	return err

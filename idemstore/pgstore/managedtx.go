@@ -2,9 +2,11 @@ package pgstore
 
 import (
 	"context"
+	"errors"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 // managedTx is a transaction as the work has it. Its calls return pgx.ErrTxClosed after the
@@ -63,7 +65,13 @@ func (tx *managedTx) end(ctx context.Context, rollBack bool) (err error) {
 	if !tx.savepoint {
 		return errNotYours
 	}
+	t := tx.owner
 	if _, err := tx.takeTurn(); err != nil {
+		if errors.Is(err, errRowsOpen) {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			t.refuseEnd(tx.scope, rollBack)
+		}
 		return err
 	}
 	defer func() { tx.leave(ctx, err) }()
@@ -72,7 +80,6 @@ func (tx *managedTx) end(ctx context.Context, rollBack bool) (err error) {
 	} else {
 		err = tx.Tx.Commit(ctx)
 	}
-	t := tx.owner
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.pop(tx.scope, rollBack)
@@ -155,6 +162,9 @@ func (tx *managedTx) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResul
 	results.closeIfOver()
 	return results
 }
+
+// Config returns a copy of the pool's configuration. River asks for this method, and calls Conn if it is missing.
+func (tx *managedTx) Config() *pgxpool.Config { return tx.owner.store.pool.Config() }
 
 // LargeObjects hands out the connection itself, like Conn.
 func (tx *managedTx) LargeObjects() pgx.LargeObjects { return tx.expose().LargeObjects() }

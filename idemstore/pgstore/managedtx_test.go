@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -141,6 +142,11 @@ func TestConnectionItselfIsNotReused(t *testing.T) {
 		"Conn":         func(tx pgx.Tx) { tx.Conn() },
 		"LargeObjects": func(tx pgx.Tx) { tx.LargeObjects() },
 		"nothing":      func(pgx.Tx) {},
+		"Config": func(tx pgx.Tx) { // as River does
+			if pool, ok := tx.(interface{ Config() *pgxpool.Config }); !ok || pool.Config() == nil {
+				tx.Conn()
+			}
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := newApp(t, pgtest.MaxConns(1))
@@ -152,7 +158,7 @@ func TestConnectionItselfIsNotReused(t *testing.T) {
 				})
 				return pid
 			}
-			assert.Equal(t, name == "nothing", pid("a") == pid("b"))
+			assert.Equal(t, name == "nothing" || name == "Config", pid("a") == pid("b"))
 		})
 	}
 }

@@ -15,6 +15,7 @@ type scope struct {
 
 	writesBefore  int  // how many of the session's writes are older
 	ended         bool // by its own Commit or Rollback
+	abandoned     bool // on a pool, a Commit or Rollback that was refused would have undone its writes
 	lostWrite     bool // another scope's rollback has undone one of its writes
 	updatedBeside bool // another family has updated rows since it began
 }
@@ -103,6 +104,15 @@ func (s *session) undo(writer, sp *scope) {
 		s.warn(warnUndone, sp.site)
 	}
 }
+
+// refuseEnd notes a Commit or Rollback of sp while rows are open. On a pool that Commit succeeds if the
+// rows are another transaction's, and in every other case the writes are undone.
+func (s *session) refuseEnd(sp *scope, rollBack bool) {
+	sp.abandoned = sp.abandoned || rollBack || s.holder.family == sp.family
+}
+
+// isAbandoned reports whether s, or a savepoint through which it was begun, is abandoned.
+func (s *scope) isAbandoned() bool { return s != nil && (s.abandoned || s.parent.isAbandoned()) }
 
 // warnOfUnended finds the writes that a pool would never have committed.
 func (s *session) warnOfUnended() {

@@ -33,8 +33,9 @@ type session struct {
 
 	mu       sync.Mutex // protects what follows, and the state of the transactions; not held during a call
 	turn     turn
-	misuse   error // fails the run
-	refused  bool  // a call has failed with errRowsOpen
+	holder   *scope // of the call that has or last had the turn
+	misuse   error  // fails the run
+	refused  bool   // a call has failed with errRowsOpen
 	warnings []warning
 	savepoints
 }
@@ -79,7 +80,7 @@ func (tx *managedTx) takeTurn() (late bool, err error) {
 	if t.use(tx.scope); t.misuse != nil {
 		return false, t.misuse
 	}
-	t.turn, t.used = turnCall, true
+	t.turn, t.holder, t.used = turnCall, tx.scope, true
 	return false, nil
 }
 
@@ -131,6 +132,9 @@ func (s *session) fail(misuse error) {
 func (s *session) failure() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.misuse == nil && slices.ContainsFunc(s.writes, (*scope).isAbandoned) {
+		s.misuse = errEndRefused
+	}
 	return s.misuse
 }
 
