@@ -27,18 +27,23 @@ func updateKind(orm *gorm.DB) kind {
 	return kind{writes: true, updates: true, wrapped: !orm.SkipDefaultTransaction}
 }
 
-// queryKind takes raw SQL for a write unless it is plainly a read, since it may have a RETURNING.
 func queryKind(orm *gorm.DB) kind {
 	if raw := orm.Statement.SQL.String(); raw != "" {
-		writes := !sqltext.IsRead(raw)
-		return kind{writes: writes, updates: writes, locks: true}
+		return rawQueryKind(raw)
 	}
 	_, locks := orm.Statement.Clauses["FOR"]
 	return kind{locks: locks}
 }
 
-func execKind(orm *gorm.DB) kind {
-	raw := orm.Statement.SQL.String()
+// rawQueryKind takes raw SQL for a write unless it is plainly a read, since it may have a RETURNING.
+func rawQueryKind(raw string) kind {
+	writes := !sqltext.IsRead(raw)
+	return kind{writes: writes, updates: writes, locks: true}
+}
+
+func execKind(orm *gorm.DB) kind { return rawExecKind(orm.Statement.SQL.String()) }
+
+func rawExecKind(raw string) kind {
 	if beginsWith(raw, "SAVEPOINT") || beginsWith(raw, "ROLLBACK") || beginsWith(raw, "RELEASE") {
 		return kind{}
 	}

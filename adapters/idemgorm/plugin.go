@@ -42,8 +42,18 @@ import (
 //   - On PostgreSQL, a read or raw SQL that fails outside a nested transaction fails the run. With
 //     SkipDefaultTransaction, so does a write.
 //   - A goroutine that outlives its handler uses the pool once the transaction is committed. Before
-//     that, and after a rollback, its statements fail and a warning is logged.
+//     that, and after a rollback, its statements fail and a warning is logged, so start it in
+//     [sqlstore.AfterCommit].
 //   - PrepareStmt has no effect in a handler.
+//   - A statement that is sent to orm.Statement.ConnPool, as by a method of gen that returns a
+//     sql.Result, is in the transaction of its context. One that is prepared there ends with that
+//     transaction. The statement commits alone if the ConnPool is that of a Session with PrepareStmt, of
+//     Connection, or of a transaction that was begun without the context.
+//   - orm.ConnPool is like orm.Statement.ConnPool, but what is prepared on it commits alone. With
+//     PrepareStmt, that is each statement.
+//   - BEGIN, COMMIT and ROLLBACK as SQL are refused only at the very start of a statement's text, not
+//     after a comment or in a script.
+//   - Under InTx, with a Begin of your own, the plugin does nothing and logs one warning.
 //   - The plugin replaces GORM's ConnPool, so don't assert that it is a *sql.DB, or in a handler a
 //     *sql.Tx. Call orm.DB or [sqlstore.TxFrom].
 type Plugin struct{}
@@ -63,12 +73,16 @@ func (Plugin) Initialize(orm *gorm.DB) error {
 	if !ok {
 		return fmt.Errorf("idemgorm: GORM's ConnPool is a %T, but must be a *sql.DB", orm.ConnPool)
 	}
-	p := &pool{ConnPool: db, db: db}
-	if prepared, ok := orm.ConnPool.(*gorm.PreparedStmtDB); ok {
-		prepared.ConnPool = p // programs assert the type of the outer one
+	// A Session with PrepareStmt puts a cache on orm.ConnPool, so statements get a pool of their own.
+	p := &pool{db: db, outside: db, warnedOfBegin: new(atomic.Bool)}
+	shared := *p
+	shared.fillsCache = true
+	if cache, ok := orm.ConnPool.(*gorm.PreparedStmtDB); ok {
+		cache.ConnPool, p.outside = &shared, cache // programs assert the type of orm.ConnPool
 	} else {
-		orm.ConnPool, orm.Statement.ConnPool = p, p
+		orm.ConnPool = &shared
 	}
+	orm.Statement.ConnPool = p
 
 	const name = "idem:route"
 	callbacks := orm.Callback()
@@ -84,42 +98,8 @@ func (Plugin) Initialize(orm *gorm.DB) error {
 
 func hasResolver(orm *gorm.DB) bool { return orm.Plugins["gorm:db_resolver"] != nil }
 
-// pool takes the place of the *sql.DB, since Begin runs no callbacks. Statements are routed in
-// callbacks, since those that GORM has prepared don't pass the pool.
-type pool struct {
-	gorm.ConnPool
-	db            *sql.DB
-	warnedOfBegin atomic.Bool
-}
-
-// GetDBConn implements [gorm.GetDBConnector].
-func (p *pool) GetDBConn() (*sql.DB, error) { return p.db, nil }
-
-// BeginTx implements [gorm.ConnPoolBeginner].
-func (p *pool) BeginTx(ctx context.Context, opts *sql.TxOptions) (gorm.ConnPool, error) {
-	if r := p.runOf(ctx); r != nil {
-		return r.begin(ctx, opts, kind{writes: true})
-	}
-	return p.db.BeginTx(ctx, opts)
-}
-
-// runOf returns the run that ctx belongs to, or nil if GORM is to work as without the plugin.
-func (p *pool) runOf(ctx context.Context) *run {
-	scope := sqlrun.Find(ctx, p.db)
-	if scope == nil {
-		return nil
-	}
-	tx := scope.Tx()
-	if tx == nil {
-		if !p.warnedOfBegin.Swap(true) {
-			scope.Warn(ctx, "idemgorm: the plugin does nothing under InTx, so orm.WithContext(ctx) commits alone; use InSQLTx")
-		}
-		return nil
-	}
-	return scope.Attach(func() sqlrun.Checker { return &run{scope: scope, tx: tx, pool: p} }).(*run)
-}
-
-// router returns the callback that chooses the connection of a statement.
+// router returns the callback that chooses the connection of a statement. The pool can't do that alone,
+// since a statement that GORM has prepared may not pass it.
 func (p *pool) router(kindOf func(*gorm.DB) kind) func(*gorm.DB) {
 	return func(orm *gorm.DB) {
 		stmt := orm.Statement

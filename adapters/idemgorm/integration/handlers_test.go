@@ -244,6 +244,17 @@ var handlers = []struct {
 		}
 		return rows.Err()
 	}},
+	{name: "a Rollback in a loop over rows", refusal: atOnce, handle: func(c call) error {
+		tx := c.outer().Begin()
+		err := c.add(tx, "c")
+		rows, queryErr := c.openRows()
+		if queryErr != nil {
+			return queryErr
+		}
+		defer rows.Close()
+		tx.Rollback()
+		return errors.Join(err, rows.Err())
+	}},
 	{name: "an event before the Scan of a Row", refusal: atOnce, handle: func(c call) error {
 		row := c.at(c.outer(), "a").Select("cents").Row()
 		return errors.Join(c.event(), row.Scan(new(int)))

@@ -100,6 +100,76 @@ func TestAFailureARefusalAndADuplicateLeaveOneWrite(t *testing.T) {
 	})
 }
 
+// poolCalls send a statement past GORM's callbacks, as gen does for a method that returns a sql.Result.
+var poolCalls = map[string]func(context.Context, gorm.ConnPool, string) error{
+	"exec": func(ctx context.Context, pool gorm.ConnPool, query string) error {
+		_, err := pool.ExecContext(ctx, query)
+		return err
+	},
+	"query": func(ctx context.Context, pool gorm.ConnPool, query string) error {
+		rows, err := pool.QueryContext(ctx, query+" RETURNING note")
+		if err != nil {
+			return err
+		}
+		defer rows.Close()
+		rows.Next()
+		return rows.Err()
+	},
+	"row": func(ctx context.Context, pool gorm.ConnPool, query string) error {
+		return pool.QueryRowContext(ctx, query+" RETURNING note").Scan(new(string))
+	},
+	"prepare": func(ctx context.Context, pool gorm.ConnPool, query string) error {
+		stmt, err := pool.PrepareContext(ctx, query)
+		if err != nil {
+			return err
+		}
+		defer stmt.Close()
+		_, err = stmt.ExecContext(ctx)
+		return err
+	},
+}
+
+const insertPart = "INSERT INTO parts (msg, note) VALUES ('m', '')"
+
+func TestAStatementOnThePoolIsInTheTransactionOfItsContext(t *testing.T) {
+	each(t, func(t *testing.T, d database) {
+		for _, prepared := range []bool{false, true} {
+			s, want := d.newService(t, gorm.Config{PrepareStmt: prepared}), 0
+			for name, send := range poolCalls {
+				insert := func(orm *gorm.DB) error { return send(orm.Statement.Context, orm.Statement.ConnPool, insertPart) }
+				require.NoError(t, insert(s.orm), name) // which fills GORM's cache
+				for _, result := range []error{errOwn, nil} {
+					require.ErrorIs(t, s.do(t.Context(), nil, name, func(ctx context.Context) error {
+						ended, cancel := context.WithCancel(ctx)
+						cancel()
+						require.Error(t, insert(s.orm.WithContext(ended)))
+						orm := s.orm.WithContext(ctx)
+						sqlstore.AfterCommit(ctx, func(context.Context) {
+							require.NoError(t, send(context.WithoutCancel(ctx), orm.Statement.ConnPool, insertPart))
+						})
+						return cmp.Or(insert(orm), orm.Transaction(insert), undo(orm, insert), result)
+					}), result, name)
+				}
+				want += 4
+				require.Len(t, s.rows(t, "m")["m"], want, "%s, PrepareStmt %v", name, prepared)
+			}
+			require.Empty(t, s.log.Lines("idemgorm:"))
+		}
+	})
+}
+
+// A statement of the transaction in GORM's cache would be closed for the second message.
+func TestThePoolOfASessionWithPrepareStmtIsWarnedOf(t *testing.T) {
+	t.Parallel()
+	s := onPostgres.newService(t, gorm.Config{})
+	for _, id := range []string{"1", "2"} {
+		require.NoError(t, s.do(t.Context(), nil, id, func(ctx context.Context) error {
+			return poolCalls["exec"](ctx, s.orm.Session(&gorm.Session{PrepareStmt: true}).Statement.ConnPool, insertPart)
+		}))
+	}
+	require.Len(t, s.log.Lines("prepared on the pool", "plugin_test.go"), 1)
+}
+
 func TestSerializableDebitsAreAllApplied(t *testing.T) {
 	each(t, func(t *testing.T, d database) {
 		s, serializable := d.newService(t, gorm.Config{}), &sql.TxOptions{Isolation: sql.LevelSerializable}
@@ -132,12 +202,14 @@ func TestWhatIsOutsideOfTheTransactionSurvivesItsRollback(t *testing.T) {
 		reused := c.outer().Model(&entry{}).Count(new(int64))
 		require.NoError(t, c.add(reused.Session(&gorm.Session{Context: t.Context(), NewDB: true}), "another context"))
 		require.NoError(t, second.orm.WithContext(ctx).Transaction(func(tx *gorm.DB) error { return c.add(tx, "second database") }))
+		require.NoError(t, poolCalls["exec"](t.Context(), c.outer().Statement.ConnPool, insertPart))
+		require.NoError(t, poolCalls["exec"](ctx, s.orm.ConnPool, insertPart)) // in the transaction
 		own := c.outer()
 		own.Statement.ConnPool = sqlstore.DB(ctx, s.db)
 		require.NoError(t, c.add(own, "in the transaction"))
 		return errOwn
 	}), errOwn)
-	require.Equal(t, []string{"another context=0"}, s.rows(t, "m")["m"])
+	require.Equal(t, []string{"another context=0", "part=0"}, s.rows(t, "m")["m"])
 	require.Equal(t, []string{"second database=0"}, second.rows(t, "m")["m"])
 }
 
