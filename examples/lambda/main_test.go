@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -12,10 +13,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/aws/aws-lambda-go/events"
 	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	"github.com/aws/aws-sdk-go-v2/credentials"
 	"github.com/aws/aws-sdk-go-v2/service/dynamodb"
 	"github.com/aws/aws-sdk-go-v2/service/dynamodb/types"
@@ -23,6 +26,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/adapters/idemlambda"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/dynamostore"
 	"github.com/idem-go/idem/internal/mototest"
@@ -65,7 +69,7 @@ func TestKills(t *testing.T) {
 	}
 	moto, api := mototest.Start(t), httptest.NewServer(s)
 	defer api.Close()
-	admin, endpoint := newTables(t, moto.Endpoint(t, nil)), moto.Endpoint(t, s.watch)
+	admin, endpoint := newTables(t, moto, nil), moto.Endpoint(t, s.watch)
 
 	for n := range kills + 1 {
 		var log testkit.Log
@@ -91,6 +95,43 @@ func TestKills(t *testing.T) {
 	record, _, err := dynamostore.New(admin, "idem_claims").Lookup(t.Context(), claim)
 	require.NoError(t, err)
 	assert.Greater(t, record.Left, 2*14*24*time.Hour, "a message can spend 14 days in its queue, and 14 among the dead letters")
+}
+
+// A batch needs more writes than the table takes in one invocation, so it comes again.
+func TestAThrottledTableMakesNoInvocationLateAndNoDeadLetter(t *testing.T) {
+	const timeout, visibilityTimeout, maxReceiveCount = 10 * time.Second, time.Minute, 5
+	moto := mototest.Start(t)
+	synctest.Test(t, func(t *testing.T) {
+		tables := newTables(t, moto, mototest.Throttle(3))
+		invoke := func(ctx context.Context, event events.SQSEvent) (events.SQSEventResponse, error) {
+			client := dynamodb.New(tables.Options(), func(o *dynamodb.Options) { o.Retryer = retry.NewStandard() }) // with all of its quota
+			store := dynamostore.New(client, "idem_claims", dynamostore.WithReruns(12))
+			return idemlambda.SQS(&idemlambda.Receiver{Handle: idemstore.Inbox(store.InTx(), "credits", credit)}, 10)(ctx, event)
+		}
+		var invocations, late, dead int
+		for invocations < testkit.ByTier(6, 40, 40) {
+			var s service
+			for n := range 10 {
+				s.send(n)
+				s.queue[n].EventSourceARN = "payments" // a standard queue, so all run at once
+			}
+			dead++
+			for range maxReceiveCount {
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				_, err := invoke(ctx, events.SQSEvent{Records: s.queue})
+				if invocations++; ctx.Err() != nil {
+					late++
+				}
+				if cancel(); err == nil {
+					dead--
+					break
+				}
+				time.Sleep(visibilityTimeout)
+			}
+		}
+		assert.Zero(t, late, "late invocations, of %d", invocations)
+		assert.Zero(t, dead, "batches that became dead letters")
+	})
 }
 
 func (s *service) send(n int) {
@@ -158,9 +199,10 @@ func (s *service) watch(action, body string, send func() mototest.Response) moto
 	return response
 }
 
-func newTables(t *testing.T, endpoint string) *dynamodb.Client {
+func newTables(t *testing.T, moto *mototest.Moto, hook mototest.Hook) *dynamodb.Client {
 	client := dynamodb.New(dynamodb.Options{
-		Region: "eu-central-1", BaseEndpoint: &endpoint, Credentials: credentials.NewStaticCredentialsProvider("made-up", "made-up", ""),
+		Region: "eu-central-1", Credentials: credentials.NewStaticCredentialsProvider("made-up", "made-up", ""),
+		BaseEndpoint: aws.String("http://127.0.0.1"), HTTPClient: mototest.Client{Moto: moto, Hook: hook},
 	})
 	for _, table := range []string{"idem_claims", "accounts"} {
 		_, err := client.CreateTable(t.Context(), &dynamodb.CreateTableInput{

@@ -28,13 +28,7 @@ func (s *Store) Check(ctx context.Context) error {
 	if err := s.validate(); err != nil {
 		return err
 	}
-	impatient := &Store{client: s.client, table: s.table, now: s.now, requestOptions: []func(*dynamodb.Options){
-		func(o *dynamodb.Options) { o.Retryer = unlessThrottled{o.Retryer} },
-	}}
-	return impatient.checkSteps(ctx)
-}
-
-func (s *Store) checkSteps(ctx context.Context) error {
+	ctx = repeatingUntil(ctx, time.Time{})
 	token := idemstore.NewToken()
 	trial := idemstore.Claim{ID: idemstore.NewID("check", string(token[:])), Token: token}
 	for _, step := range []struct {
@@ -61,7 +55,7 @@ func (s *Store) checkSteps(ctx context.Context) error {
 
 func (s *Store) checkKey(ctx context.Context) error {
 	const want = `the string partition key "id", and no sort key`
-	out, err := s.client.DescribeTable(ctx, &dynamodb.DescribeTableInput{TableName: &s.table}, s.requestOptions...)
+	out, err := s.client.DescribeTable(ctx, &dynamodb.DescribeTableInput{TableName: &s.table}, retriesOf(ctx))
 	if hasType[*types.ResourceNotFoundException](err) {
 		return fmt.Errorf("the region %q has no such table; create it with %s: %w", s.client.Options().Region, want, err)
 	}
@@ -83,7 +77,7 @@ func (s *Store) checkKey(ctx context.Context) error {
 }
 
 func (s *Store) checkTTL(ctx context.Context) error {
-	out, err := s.client.DescribeTimeToLive(ctx, &dynamodb.DescribeTimeToLiveInput{TableName: &s.table}, s.requestOptions...)
+	out, err := s.client.DescribeTimeToLive(ctx, &dynamodb.DescribeTimeToLiveInput{TableName: &s.table}, retriesOf(ctx))
 	if err != nil {
 		return err
 	}

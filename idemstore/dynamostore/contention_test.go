@@ -11,7 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -34,30 +33,6 @@ var (
 	conflicted = mototest.Canceled("TransactionConflict", "None")
 	unmet      = mototest.Canceled("ConditionalCheckFailed", "None")
 )
-
-// TestContention runs on moto in simulated time, with the SDK's default retries.
-func TestContention(t *testing.T) {
-	t.Parallel()
-	moto := mototest.Start(t)
-	for name, test := range map[string]func(*app, *testing.T){
-		"Refusals":         (*app).testRefusals,
-		"ThrottledTable":   (*app).testThrottledTable,
-		"ThrottledSteps":   (*app).testThrottledSteps,
-		"ThrottledCheck":   (*app).testThrottledCheck,
-		"OneAccount":       (*app).testOneAccount,
-		"ClaimIsRenewed":   (*app).testClaimIsRenewed,
-		"CopyOfALostRace":  (*app).testCopyOfALostRace,
-		"DeadlineInAPause": (*app).testDeadlineInAPause,
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				a := &app{t: t}
-				a.connect(dynamodb.Options{BaseEndpoint: aws.String("http://127.0.0.1"), HTTPClient: mototest.Client{Moto: moto, Hook: a.respond}})
-				test(a, t)
-			})
-		})
-	}
-}
 
 func (a *app) setReruns(n int) {
 	a.Store = dynamostore.New(a.client, a.claims, dynamostore.WithReruns(n))
@@ -99,7 +74,7 @@ func (a *app) testRefusals(t *testing.T) {
 		require.Equal(t, c.want == succeeds, err == nil, "%v: %v", c, err)
 		assert.Equal(t, c.want == transient, idem.IsTransient(err), "%v: %v", c, err)
 		assert.Equal(t, c.runs, runs, c)
-		assert.LessOrEqual(t, time.Since(began), 17*time.Second, "10 seconds of repeats, and the SDK's retries of the last: %v", c)
+		assert.LessOrEqual(t, time.Since(began), 10*time.Second, c)
 		rec, found, _ := a.Lookup(t.Context(), claimOf(fmt.Sprint(i)).ID)
 		if assert.Equal(t, err == nil, found, "a failure releases the claim: %v", c); found {
 			assert.Equal(t, []any{before + 1, runs, fmt.Sprint(runs)}, []any{a.payments(), result, string(rec.Result)}, "only the last run counts")
@@ -137,28 +112,7 @@ func (a *app) testThrottledTable(t *testing.T) {
 	for range messages / 20 {
 		stores = append(stores, dynamostore.New(a.client, a.create(testkit.Name(), "id", "expiration")))
 	}
-	var mu sync.Mutex
-	used := map[int64]int{} // write units, by second
-	take := func(units int) bool {
-		mu.Lock()
-		defer mu.Unlock()
-		second := time.Now().Unix()
-		if used[second]+units > perSecond {
-			return false
-		}
-		used[second] += units
-		return true
-	}
-	a.setHook(func(action, _ string, send func() mototest.Response) mototest.Response {
-		time.Sleep(5 * time.Millisecond)
-		switch {
-		case action == commit && !take(2):
-			return throttled
-		case (action == "PutItem" || action == "DeleteItem") && !take(1):
-			return overloaded
-		}
-		return send()
-	})
+	a.setHook(mototest.Throttle(perSecond))
 	began := time.Now()
 	dead := deliver(messages, workers, func(message int) error {
 		_, err := idemstore.Do(t.Context(), stores[message/20].InTx(), "billing", idem.ID(fmt.Sprint(message)), func(ctx context.Context) error {
@@ -171,9 +125,21 @@ func (a *app) testThrottledTable(t *testing.T) {
 	assert.Equal(t, messages, a.payments())
 }
 
+// pacer counts the requests that the SDK's adaptive mode could hold back.
+type pacer struct {
+	aws.NopRetryer
+	requests int
+}
+
+func (p *pacer) GetAttemptToken(context.Context) (func(error) error, error) {
+	p.requests++
+	return p.GetInitialToken(), nil
+}
+
 // Each request is throttled three times, and the SDK doesn't retry, as when its quota is used up.
 func (a *app) testThrottledSteps(t *testing.T) {
-	client := dynamodb.New(a.client.Options(), func(o *dynamodb.Options) { o.Retryer = aws.NopRetryer{} })
+	var paced pacer
+	client := dynamodb.New(a.client.Options(), func(o *dynamodb.Options) { o.Retryer = &paced })
 	runner := dynamostore.New(client, a.claims, dynamostore.WithReruns(1)).InTx()
 	requests, commits := 0, map[string]bool{}
 	a.setHook(func(action, body string, send func() mototest.Response) mototest.Response {
@@ -191,17 +157,28 @@ func (a *app) testThrottledSteps(t *testing.T) {
 		return send()
 	})
 	for _, isDuplicate := range []bool{false, true} {
+		began := time.Now()
 		rec, err := runner.Run(t.Context(), claimOf("k"), time.Hour, a.pay)
 		require.NoError(t, err)
+		assert.Less(t, time.Since(began), 2*time.Second, "the first pauses are short")
 		assert.Equal(t, isDuplicate, rec != nil)
 	}
 	assert.Len(t, commits, 2, "the repeats of a run's commit have one ClientRequestToken")
+	for range 2 {
+		_, err := runner.Run(t.Context(), claimOf("k2"), time.Hour, func(context.Context) ([]byte, error) { return nil, assert.AnError })
+		require.ErrorIs(t, err, assert.AnError, "a failure releases the claim")
+	}
+	for range 2 {
+		_, err := runner.Run(t.Context(), claimOf("k2"), time.Hour, func(context.Context) ([]byte, error) { return make([]byte, 400<<10), nil })
+		require.NoError(t, err, "a result in parts")
+	}
+	assert.Equal(t, requests, paced.requests)
 
 	a.refuse("PutItem", overloaded)
 	began := time.Now()
 	_, err := runner.Run(t.Context(), claimOf("other"), time.Hour, a.pay)
 	require.ErrorAs(t, err, new(*types.ProvisionedThroughputExceededException))
-	assert.Equal(t, 10*time.Second, time.Since(began))
+	assert.InDelta(t, 9, time.Since(began).Seconds(), 1, "10 seconds, less a pause that would outlast them")
 }
 
 func (a *app) testThrottledCheck(t *testing.T) {
@@ -324,5 +301,22 @@ func (a *app) testDeadlineInAPause(t *testing.T) {
 		cancel()
 		require.ErrorAs(t, err, new(*types.TransactionCanceledException))
 		assert.Equal(t, time.Second, time.Since(began))
+	}
+}
+
+// From the work on, each request is throttled: the renewal, a result's parts, the commit, the release and the look-up.
+func (a *app) testThrottledToTheDeadline(t *testing.T) {
+	for _, size := range []int{0, 400 << 10} {
+		a.hook.Store(nil)
+		ctx, cancel := context.WithTimeout(t.Context(), 9*time.Second)
+		began := time.Now()
+		_, err := a.InTx().Run(ctx, claimOf(fmt.Sprint(size)), time.Hour, func(context.Context) ([]byte, error) {
+			a.setHook(func(string, string, func() mototest.Response) mototest.Response { return overloaded })
+			time.Sleep(6 * time.Second)
+			return make([]byte, size), nil
+		})
+		cancel()
+		assert.True(t, idem.IsTransient(err), err)
+		assert.LessOrEqual(t, time.Since(began), 9*time.Second)
 	}
 }

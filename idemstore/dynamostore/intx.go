@@ -44,8 +44,9 @@ const (
 // The work's reads aren't isolated, so give its writes conditions. A condition that fails is an error
 // of Run, unless [WithReruns] is set, and so is a write that DynamoDB finds invalid. A commit that
 // conflicts with another is repeated for a second or two, and a throttled one for 10 seconds, or until
-// the context ends. After that the error is [idem.Transient], like any other refusal. A throttled
-// claim is repeated for 10 seconds too.
+// the context ends. After that the error is [idem.Transient], like any other refusal. Other throttled
+// requests are repeated for 10 seconds too, in place of the client's retries, and never past the
+// context's deadline.
 //
 // A Run inside the work of another one has a transaction of its own, which commits first. If it has
 // the same ID, in the same table, its error wraps [idem.ErrInvalidOption].
@@ -119,7 +120,7 @@ func (t *transaction) begin(ctx context.Context) (*idemstore.Record, error) {
 	if ctx.Err() != nil || !t.claims() {
 		return nil, ctx.Err()
 	}
-	limited, cancel := context.WithTimeout(ctx, callTimeout)
+	limited, cancel := limit(ctx)
 	defer cancel()
 	t.renewAt = time.Now().Add(renewalInterval)
 	won, err := whileThrottled(limited, func() (bool, error) { return t.store.Claim(limited, t.claim, lease) })
@@ -130,7 +131,7 @@ func (t *transaction) begin(ctx context.Context) (*idemstore.Record, error) {
 	if won {
 		return nil, ctx.Err()
 	}
-	rec, found, err := t.lookup(limited)
+	rec, found, err := t.store.Lookup(limited, t.claim.ID)
 	switch {
 	case err != nil:
 		return nil, err
@@ -140,14 +141,6 @@ func (t *transaction) begin(ctx context.Context) (*idemstore.Record, error) {
 		return nil, enclosing.ErrOwnClaim
 	}
 	return rec.Answer(t.claim)
-}
-
-func (t *transaction) lookup(ctx context.Context) (rec idemstore.Record, found bool, err error) {
-	found, err = whileThrottled(ctx, func() (bool, error) {
-		rec, found, err = t.store.Lookup(ctx, t.claim.ID)
-		return found, err
-	})
-	return rec, found, err
 }
 
 func (t *transaction) runWork(ctx context.Context, work func(context.Context) ([]byte, error)) ([]byte, []types.TransactWriteItem, error) {
@@ -175,7 +168,8 @@ func (t *transaction) keepRenewing(ctx context.Context) (stop func()) {
 		defer close(stopped)
 		for backoff.Sleep(working, time.Until(t.renewAt)) {
 			limited, cancel := detach(ctx)
-			if _, err := t.store.Renew(limited, t.claim, lease); err != nil { // a lost claim shows at the commit
+			_, err := whileThrottled(limited, func() (bool, error) { return t.store.Renew(limited, t.claim, lease) })
+			if err != nil { // a lost claim shows at the commit
 				logging.Log(ctx, nil, slog.LevelWarn, "dynamostore: a claim can't be renewed", "error", err)
 			}
 			cancel()
@@ -251,9 +245,9 @@ func (t *transaction) commit(ctx context.Context, result []byte, items []types.T
 // and under Lambda each failure uses up a delivery.
 func (t *transaction) send(ctx context.Context, items []types.TransactWriteItem, writes int) error {
 	request := &dynamodb.TransactWriteItemsInput{TransactItems: items}
-	for began, conflicts := time.Now(), 0; ; {
+	for began, conflicts, throttles := time.Now(), 0, 0; ; {
 		limited, cancel := detach(ctx)
-		_, err := t.store.client.TransactWriteItems(limited, request)
+		_, err := t.store.client.TransactWriteItems(limited, request, retriesOf(limited))
 		cancel()
 		// The SDK has put a token into the request, by which DynamoDB commits only one of its copies.
 		// A canceled transaction is over, so its repeat is a new one.
@@ -267,7 +261,8 @@ func (t *transaction) send(ctx context.Context, items []types.TransactWriteItem,
 			t.held = false
 			return nil
 		case isThrottled(err), hasReason(err, len(items), "ThrottlingError", "ProvisionedThroughputExceeded"):
-			pause, repeat = throttlePause(), !isWorksFault(err, writes)
+			throttles++
+			pause, repeat = throttlePause(throttles), !isWorksFault(err, writes)
 		case hasReason(err, len(items), "TransactionConflict"):
 			conflicts++
 			pause, repeat = racePause(conflicts), conflicts < commitAttempts
@@ -350,7 +345,17 @@ func (t *transaction) release(ctx context.Context) error {
 	return err
 }
 
-// detach is for calls that don't end with the request: a caller that hangs up is one that will try again.
+// limit bounds a call, and repeats its throttled requests.
+func limit(ctx context.Context) (context.Context, context.CancelFunc) {
+	limited, cancel := context.WithTimeout(ctx, callTimeout)
+	end, _ := limited.Deadline()
+	return repeatingUntil(limited, end), cancel
+}
+
+// detach is limit for calls that don't end with the request: a caller that hangs up is one that will try
+// again. The repeats still end at the caller's deadline, since Lambda times the function out soon after it.
 func detach(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+	repeating, stop := limit(ctx)
+	defer stop()
+	return context.WithTimeout(context.WithoutCancel(repeating), callTimeout)
 }

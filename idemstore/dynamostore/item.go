@@ -82,7 +82,10 @@ func (s *Store) newDoneItem(ctx context.Context, c idemstore.Claim, result []byt
 	var parts int64
 	for chunk := range slices.Chunk(result, partSize) {
 		part := item{idName: text(partKey(c, parts)), resultName: binary(chunk), expirationName: claim[expirationName]}
-		if _, err := s.client.PutItem(ctx, &dynamodb.PutItemInput{TableName: &s.table, Item: part}); err != nil {
+		_, err := whileThrottled(ctx, func() (*dynamodb.PutItemOutput, error) {
+			return s.client.PutItem(ctx, &dynamodb.PutItemInput{TableName: &s.table, Item: part}, retriesOf(ctx))
+		})
+		if err != nil {
 			return nil, s.wrapError("writing a result", err)
 		}
 		parts++

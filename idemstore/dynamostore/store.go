@@ -40,8 +40,6 @@ type Store struct {
 	now    func() time.Time
 	reruns int
 
-	requestOptions []func(*dynamodb.Options) // only Check has any
-
 	warnedUnused atomic.Bool
 }
 
@@ -129,7 +127,7 @@ func (s *Store) Complete(ctx context.Context, c idemstore.Claim, result []byte, 
 
 // Release removes c if it is running.
 func (s *Store) Release(ctx context.Context, c idemstore.Claim) error {
-	_, err := s.deleteIf(ctx, c.ID, isRunning, holderOf(c))
+	_, err := whileThrottled(ctx, func() (bool, error) { return s.deleteIf(ctx, c.ID, isRunning, holderOf(c)) })
 	return s.wrapError("release", err)
 }
 
@@ -161,14 +159,14 @@ func (s *Store) putIf(ctx context.Context, claim item, condition string, values 
 	values[":now"] = number(s.now().UnixMicro())
 	_, err := s.client.PutItem(ctx, &dynamodb.PutItemInput{
 		TableName: &s.table, Item: claim, ConditionExpression: &condition, ExpressionAttributeValues: values,
-	}, s.requestOptions...)
+	}, retriesOf(ctx))
 	return held(err)
 }
 
 func (s *Store) deleteIf(ctx context.Context, id idemstore.ID, condition string, values item) (bool, error) {
 	_, err := s.client.DeleteItem(ctx, &dynamodb.DeleteItemInput{
 		TableName: &s.table, Key: item{idName: text(keyOf(id))}, ConditionExpression: &condition, ExpressionAttributeValues: values,
-	}, s.requestOptions...)
+	}, retriesOf(ctx))
 	return held(err)
 }
 
@@ -182,9 +180,8 @@ func held(err error) (bool, error) {
 
 // get returns nil if there is no such item.
 func (s *Store) get(ctx context.Context, key string) (item, error) {
-	out, err := s.client.GetItem(ctx, &dynamodb.GetItemInput{
-		TableName: &s.table, Key: item{idName: text(key)}, ConsistentRead: aws.Bool(true),
-	}, s.requestOptions...)
+	request := &dynamodb.GetItemInput{TableName: &s.table, Key: item{idName: text(key)}, ConsistentRead: aws.Bool(true)}
+	out, err := whileThrottled(ctx, func() (*dynamodb.GetItemOutput, error) { return s.client.GetItem(ctx, request, retriesOf(ctx)) })
 	if err != nil {
 		return nil, err
 	}

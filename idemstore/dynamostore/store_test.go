@@ -1,9 +1,12 @@
+//go:build go1.25
+
 package dynamostore_test
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -14,7 +17,6 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
-	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	"github.com/aws/aws-sdk-go-v2/service/dynamodb"
 	"github.com/aws/aws-sdk-go-v2/service/dynamodb/types"
 	"github.com/stretchr/testify/assert"
@@ -24,6 +26,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/dynamostore"
 	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/adapter/adaptertest"
 	"github.com/idem-go/idem/internal/mototest"
 	"github.com/idem-go/idem/internal/testkit"
 )
@@ -40,16 +43,24 @@ type app struct {
 	hook           atomic.Pointer[mototest.Hook]
 }
 
-// TestOnMoto has the tests as subtests, since moto takes seconds to start.
+// TestOnMoto has the tests as subtests, since moto takes seconds to start. They run in simulated time, so
+// no timeout or lease depends on moto's speed.
 func TestOnMoto(t *testing.T) {
 	t.Parallel()
 	moto := mototest.Start(t)
+	t.Run("Store", func(t *testing.T) {
+		adaptertest.Simulate(t)
+		idemtest.TestStore(t, func(t *testing.T) idemstore.Store {
+			a := newApp(t, moto)
+			a.setHook(mototest.Throttle(math.MaxInt)) // time must pass, or a second claim equals a repeat of the first
+			return a.Store
+		})
+	})
+	t.Run("InTx", func(t *testing.T) {
+		adaptertest.Simulate(t)
+		idemtest.TestRunner(t, func(t *testing.T) idemstore.Runner { return newApp(t, moto).InTx() })
+	})
 	for name, test := range map[string]func(*app, *testing.T){
-		"Store": func(a *app, t *testing.T) { idemtest.TestStore(t, func(*testing.T) idemstore.Store { return a.Store }) },
-		"InTx": func(a *app, t *testing.T) {
-			idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return a.InTx() })
-		},
-
 		"README":              (*app).testREADME,
 		"Requests":            (*app).testRequests,
 		"Check":               (*app).testCheck,
@@ -64,31 +75,36 @@ func TestOnMoto(t *testing.T) {
 		"LargeResult":         (*app).testLargeResult,
 		"WritesPastTheLimits": (*app).testWritesPastTheLimits,
 		"StoredFormat":        (*app).testStoredFormat,
+
+		"Refusals":               (*app).testRefusals,
+		"ThrottledTable":         (*app).testThrottledTable,
+		"ThrottledSteps":         (*app).testThrottledSteps,
+		"ThrottledCheck":         (*app).testThrottledCheck,
+		"ThrottledToTheDeadline": (*app).testThrottledToTheDeadline,
+		"OneAccount":             (*app).testOneAccount,
+		"ClaimIsRenewed":         (*app).testClaimIsRenewed,
+		"CopyOfALostRace":        (*app).testCopyOfALostRace,
+		"DeadlineInAPause":       (*app).testDeadlineInAPause,
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(newApp(t, moto), t)
+			adaptertest.InBubble(t, func(t *testing.T) { test(newApp(t, moto), t) })
 		})
 	}
 }
 
+// newApp has a client with the SDK's default retries.
 func newApp(t *testing.T, moto *mototest.Moto) *app {
-	a := &app{t: t}
-	a.connect(dynamodb.Options{
-		BaseEndpoint: aws.String(moto.Endpoint(t, a.respond)), Retryer: retry.AddWithMaxBackoffDelay(retry.NewStandard(), time.Millisecond),
+	a := &app{t: t, claims: testkit.Name(), ledger: testkit.Name()}
+	a.client = dynamodb.New(dynamodb.Options{
+		Region: "eu-central-1", BaseEndpoint: aws.String("http://127.0.0.1"), HTTPClient: mototest.Client{Moto: moto, Hook: a.respond},
+		Credentials: aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
+			return aws.Credentials{AccessKeyID: "made-up", SecretAccessKey: "made-up"}, nil
+		}),
 	})
-	return a
-}
-
-func (a *app) connect(options dynamodb.Options) {
-	options.Region = "eu-central-1"
-	options.Credentials = aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
-		return aws.Credentials{AccessKeyID: "made-up", SecretAccessKey: "made-up"}, nil
-	})
-	a.client, a.claims, a.ledger = dynamodb.New(options), testkit.Name(), testkit.Name()
 	a.create(a.claims, "id", "expiration")
 	a.create(a.ledger, "id", "")
 	a.Store = dynamostore.New(a.client, a.claims)
+	return a
 }
 
 func (a *app) respond(action, body string, send func() mototest.Response) mototest.Response {
@@ -180,6 +196,13 @@ func (a *app) first(name string) {
 
 // openAccount makes the README's tables.
 func (a *app) openAccount(credits string) {
+	a.t.Cleanup(func() {
+		a.hook.Store(nil)
+		for _, table := range []string{"idem_claims", "accounts"} {
+			_, err := a.client.DeleteTable(context.Background(), &dynamodb.DeleteTableInput{TableName: &table})
+			assert.NoError(a.t, err)
+		}
+	})
 	a.create("idem_claims", "id", "expiration")
 	account := key("ada")
 	account["credits"] = &types.AttributeValueMemberN{Value: credits}
@@ -264,9 +287,9 @@ func (a *app) testRefusedCommits(t *testing.T) {
 	require.ErrorIs(t, err, idemstore.ErrRunning)
 }
 
-// The SDK repeats a request whose response is lost, up to three times in all.
+// The SDK repeats a request whose response is lost.
 func (a *app) testLostResponses(*testing.T) {
-	for name, n := range map[string]int32{"PutItem": 1, commit: 1, commit + " each time": 3} {
+	for name, n := range map[string]int32{"PutItem": 1, commit: 1, commit + " each time": 100} {
 		a.on(strings.Fields(name)[0], n, func(send func() mototest.Response) mototest.Response {
 			send()
 			return mototest.Response{}
@@ -277,8 +300,8 @@ func (a *app) testLostResponses(*testing.T) {
 
 // A commit that arrives after Run has reported its failure must not be made.
 func (a *app) testCommitOnItsWay(t *testing.T) {
-	late := make(chan func() mototest.Response, 3)
-	a.on(commit, 3, func(send func() mototest.Response) mototest.Response {
+	late := make(chan func() mototest.Response, 100)
+	a.on(commit, 100, func(send func() mototest.Response) mototest.Response {
 		late <- send
 		return mototest.Response{}
 	})
@@ -338,14 +361,12 @@ func (a *app) testOwnClaim(t *testing.T) {
 
 func (a *app) testCallerHangsUp(t *testing.T) {
 	ctx, hangUp := context.WithCancel(t.Context())
-	returned := make(chan struct{})
 	a.on("PutItem", 1, func(send func() mototest.Response) mototest.Response {
-		defer func() { <-returned }()
-		defer hangUp()
-		return send()
+		send()
+		hangUp()
+		return mototest.Response{}
 	})
 	_, err := a.InTx().Run(ctx, claimOf("k"), time.Hour, a.pay)
-	close(returned)
 	require.ErrorIs(t, err, context.Canceled)
 	a.first("k")
 }
@@ -367,7 +388,6 @@ func (a *app) testClockAhead(t *testing.T) {
 }
 
 func (a *app) testRenewal(t *testing.T) {
-	testkit.Long(t)
 	_, err := a.run("k", func(ctx context.Context) ([]byte, error) {
 		ends := func() types.AttributeValue { return a.get(a.claims, fmt.Sprintf("%x", claimOf("k").ID))["ends"] }
 		first := ends()

@@ -7,32 +7,66 @@ import (
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/aws/retry"
+	"github.com/aws/aws-sdk-go-v2/service/dynamodb"
 
 	"github.com/idem-go/idem/internal/backoff"
 )
 
-// isThrottled reports whether DynamoDB has throttled a request as a whole. The SDK retries that a few
-// times, but only while the client's quota of retries lasts, which a busy table soon uses up.
+// isThrottled reports whether DynamoDB has throttled a request as a whole.
 func isThrottled(err error) bool {
 	_, ok := retry.DefaultThrottleErrorCodes[errorCode(err)]
 	return ok
 }
 
-// throttlePause is a good part of a second, since DynamoDB grants capacity by the second.
-func throttlePause() time.Duration { return 200*time.Millisecond + rand.N(800*time.Millisecond) }
+// throttlePause grows to a good part of a second, since DynamoDB grants capacity by the second.
+func throttlePause(attempt int) time.Duration {
+	longest := backoff.Exponential(attempt, 50*time.Millisecond, time.Second)
+	return longest - rand.N(longest*4/5)
+}
 
-// whileThrottled repeats call until it isn't throttled, or ctx ends.
-func whileThrottled(ctx context.Context, call func() (bool, error)) (bool, error) {
-	for {
-		if ok, err := call(); !isThrottled(err) || !backoff.Sleep(ctx, throttlePause()) {
-			return ok, err
+type repeatsEndKey struct{}
+
+// repeatingUntil makes this package repeat the throttled requests of ctx, in place of the SDK. It does so
+// only until end, though a request may last longer. The SDK knows no such end, and gives up when the
+// client's quota of retries is used up, as it soon is on a busy table.
+func repeatingUntil(ctx context.Context, end time.Time) context.Context {
+	return context.WithValue(ctx, repeatsEndKey{}, end)
+}
+
+// whileThrottled repeats call until it isn't throttled, or the repeats of ctx end.
+func whileThrottled[T any](ctx context.Context, call func() (T, error)) (T, error) {
+	end, _ := ctx.Value(repeatsEndKey{}).(time.Time)
+	for attempt := 1; ; attempt++ {
+		result, err := call()
+		if pause := throttlePause(attempt); !isThrottled(err) || pause > time.Until(end) || !backoff.Sleep(ctx, pause) {
+			return result, err
 		}
 	}
 }
 
-// unlessThrottled retries like the client's own Retryer, but doesn't wait for throttling to end.
-type unlessThrottled struct{ aws.Retryer }
+// retriesOf returns the option that each request of ctx needs.
+func retriesOf(ctx context.Context) func(*dynamodb.Options) {
+	return func(o *dynamodb.Options) {
+		if end, ok := ctx.Value(repeatsEndKey{}).(time.Time); ok {
+			o.Retryer = unlessThrottled{o.Retryer, end}
+		}
+	}
+}
+
+// unlessThrottled retries like the client's own Retryer, but not a throttled request.
+type unlessThrottled struct {
+	aws.Retryer
+	end time.Time
+}
 
 func (r unlessThrottled) IsErrorRetryable(err error) bool {
 	return !isThrottled(err) && r.Retryer.IsErrorRetryable(err)
+}
+
+// GetAttemptToken lets the SDK's adaptive mode pace the requests, until the repeats end.
+func (r unlessThrottled) GetAttemptToken(ctx context.Context) (func(error) error, error) {
+	if pacer, ok := r.Retryer.(aws.RetryerV2); ok && time.Now().Before(r.end) {
+		return pacer.GetAttemptToken(ctx)
+	}
+	return r.GetInitialToken(), nil
 }

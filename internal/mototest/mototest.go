@@ -16,6 +16,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/idem-go/idem/internal/testkit"
 )
@@ -39,13 +40,40 @@ func Canceled(codes ...string) Response {
 // Hook responds to a request, such as PutItem. It may pass it on to moto with send.
 type Hook func(action, body string, send func() Response) Response
 
+// Throttle returns a Hook that grants so many write units a second. A transaction takes two, another
+// write takes one, and each request lasts 5 ms.
+func Throttle(perSecond int) Hook {
+	var mu sync.Mutex
+	used := map[int64]int{} // by second
+	take := func(units int) bool {
+		mu.Lock()
+		defer mu.Unlock()
+		second := time.Now().Unix()
+		if used[second]+units > perSecond {
+			return false
+		}
+		used[second] += units
+		return true
+	}
+	return func(action, _ string, send func() Response) Response {
+		time.Sleep(5 * time.Millisecond)
+		switch {
+		case action == "TransactWriteItems" && !take(2):
+			return Canceled("None", "ThrottlingError")
+		case (action == "PutItem" || action == "DeleteItem") && !take(1):
+			return Refusal("ProvisionedThroughputExceededException", "")
+		}
+		return send()
+	}
+}
+
 // Moto is a process of the test's own.
 type Moto struct {
 	addr string
 	mu   sync.Mutex // moto's conditions are atomic only if it gets one request at a time
 }
 
-// Start starts moto until the test ends.
+// Start starts moto until the test ends. It waits without a limit, since a busy machine needs minutes.
 func Start(t testing.TB) *Moto {
 	cache := cmp.Or(os.Getenv("XDG_CACHE_HOME"), filepath.Join(os.Getenv("HOME"), ".cache"))
 	port := testkit.FreePort(t)
@@ -56,11 +84,22 @@ func Start(t testing.TB) *Moto {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+	exited := make(chan struct{})
+	go func() {
+		_ = cmd.Wait()
+		close(exited)
+	}()
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
+		<-exited
 	})
-	log.Await(t, "Running on http")
+	for len(log.Lines("Running on http")) == 0 {
+		select {
+		case <-exited:
+			t.Fatalf("moto has exited: %v\n%s", cmd.ProcessState, &log)
+		case <-time.After(20 * time.Millisecond):
+		}
+	}
 	return &Moto{addr: "127.0.0.1:" + port}
 }
 
