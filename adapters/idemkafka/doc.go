@@ -20,8 +20,9 @@
 // # Memory
 //
 // A consumer holds 64 KiB for each of Receiver.MaxUnsettled, and at most 64 MiB. Up to half of that
-// is for unsettled records, though each partition may have 1 MiB of those. The rest is read ahead. Fetches
-// under way come on top: see kgo.FetchMaxBytes and kgo.FetchMaxPartitionBytes, which count compressed bytes.
+// is for unsettled records, and the rest is read ahead. On top come 1 MiB of unsettled records for each
+// partition, and fetches under way: see kgo.FetchMaxBytes and kgo.FetchMaxPartitionBytes, which count
+// compressed bytes.
 //
 // # Recreated topics and mirrors
 //

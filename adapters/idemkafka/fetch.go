@@ -99,10 +99,11 @@ func (s *Source) update(p *partition) {
 }
 
 // throttle pauses the fetching of a partition that has filled its part of the memory, and resumes it when
-// half of that is handed out. Locked.
+// half of that is handed out. Its first minShareBytes of unsettled records don't count, since among many
+// partitions they would halve what a busy one reads ahead. Locked.
 func (s *Source) throttle(p *partition) {
 	part := s.memory() / max(1, len(s.assigned))
-	ahead, limit := p.queuedBytes, max(part/2, part-p.outBytes)
+	ahead, limit := p.queuedBytes, max(part/2, part-max(0, p.outBytes-minShareBytes))
 	if !p.paused && ahead >= limit {
 		p.paused = true
 		s.client.PauseFetchPartitions(map[string][]int32{p.topic: {p.number}})

@@ -1,0 +1,42 @@
+package idemkafka
+
+import (
+	"context"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/internal/testkit"
+)
+
+// A resumed partition waits for the fetch of the idle ones, so its rate depends on how far it is read ahead.
+func TestOneBusyPartitionOfLargeRecordsIsReadFarEnoughAhead(t *testing.T) {
+	if !simulated {
+		t.Skip("asserts a rate: runs with -tags synctests")
+	}
+	simulate(t, func(t *testing.T) {
+		const backlog = 1000
+		c := newCluster(t, 32)
+		for i := range backlog {
+			r := withID(strconv.Itoa(i), noise(30_000))
+			r.Key = []byte(strconv.Itoa(i))
+			c.write(r)
+		}
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		var handled testkit.List
+		r := &Receiver{Group: ByKey, Handle: func(_ context.Context, d *Delivery) error {
+			time.Sleep(5 * time.Millisecond)
+			if handled.Add(idOf(d)) == backlog {
+				stop()
+			}
+			return nil
+		}}
+		began := time.Now()
+		require.NoError(t, Run(ctx, c.opts(), r, 64, WithID(HeaderID("id"))))
+		assert.Greater(t, backlog/time.Since(began).Seconds(), 430.0, "records a second")
+	})
+}
