@@ -163,7 +163,7 @@ func TestAKeyThatFillsThePrefetchIsLogged(t *testing.T) {
 		return idem.Transient(errDeclined)
 	}}
 	testkit.Start(t, func(ctx context.Context) error { return idempubsub.Run(ctx, e.client, "billing", r, 4) })
-	log.Await(t, "consumer stalled", "key=a", "limit=5")
+	log.Await(t, "an ordering key is blocked", "key=a", "limit=5")
 }
 
 // The stream stays open during Drain, and would get back what is nacked.

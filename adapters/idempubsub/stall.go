@@ -35,15 +35,16 @@ func (c *callbacks) end(msg *pubsub.Message) {
 }
 
 // warnOfStalls logs when a failing message blocks its key, and no other message arrives or finishes. The later
-// messages of the key wait inside the client, so neither the Receiver nor this source can count them.
+// messages of the key wait inside the client, so neither the Receiver nor this source can count them. The line claims
+// no stall, since a quiet subscription looks the same.
 func (s *source) warnOfStalls(status func() idem.Status, prefetch int) {
 	for backoff.Sleep(s.running, stallInterval) {
 		if s.callbacks.progressed.Swap(false) || status().BackingOff == 0 { // a handler that is only slow is no stall
 			continue
 		}
 		for _, key := range s.callbacks.keyed.Range {
-			logging.Log(s.running, s.logger, slog.LevelWarn, "idempubsub: consumer stalled behind an ordering key", "queue", s.name, "key", key,
-				"limit", prefetch, "hint", "nothing is being received; if the later messages of this key fill MaxUnsettled, all other keys wait too")
+			logging.Log(s.running, s.logger, slog.LevelWarn, "idempubsub: an ordering key is blocked", "queue", s.name, "key", key,
+				"limit", prefetch, "hint", "if the later messages of this key fill MaxUnsettled, all other keys wait too")
 			break // an outage blocks many keys, and one line is enough
 		}
 	}

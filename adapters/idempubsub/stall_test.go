@@ -14,7 +14,7 @@ import (
 	"github.com/idem-go/idem/internal/testkit"
 )
 
-func TestOnlyABlockedKeyWithoutProgressIsAStall(t *testing.T) {
+func TestOnlyABlockedKeyWithoutProgressIsLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log testkit.Log
 		s := &source{logger: log.Logger()}
@@ -25,9 +25,9 @@ func TestOnlyABlockedKeyWithoutProgressIsAStall(t *testing.T) {
 		go s.warnOfStalls(func() idem.Status { return idem.Status{BackingOff: int(backingOff.Load())} }, 1000)
 		time.Sleep(stallInterval / 2) // all times are simulated
 		warningsIn := func(intervals time.Duration) int {
-			before := len(log.Lines("consumer stalled"))
+			before := len(log.Lines("an ordering key is blocked"))
 			time.Sleep(intervals * stallInterval)
-			return len(log.Lines("consumer stalled")) - before
+			return len(log.Lines("an ordering key is blocked")) - before
 		}
 		a, b := &pubsub.Message{OrderingKey: "a"}, &pubsub.Message{OrderingKey: "b"}
 
@@ -43,5 +43,6 @@ func TestOnlyABlockedKeyWithoutProgressIsAStall(t *testing.T) {
 		assert.Zero(t, warningsIn(1), "another message has finished")
 		s.callbacks.end(a)
 		assert.Zero(t, warningsIn(3), "no key is blocked")
+		assert.Empty(t, log.Lines("stalled"), "the subscription may only be quiet")
 	})
 }
