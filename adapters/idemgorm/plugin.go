@@ -50,7 +50,7 @@ import (
 //     transaction. The statement commits alone if the ConnPool is that of a Session with PrepareStmt, of
 //     Connection, or of a transaction that was begun without the context.
 //   - orm.ConnPool is like orm.Statement.ConnPool, but what is prepared on it commits alone. With
-//     PrepareStmt, that is each statement.
+//     PrepareStmt, that is each statement, and GORM gives this ConnPool to a handle that has made a write.
 //   - BEGIN, COMMIT and ROLLBACK as SQL are refused only at the very start of a statement's text, not
 //     after a comment or in a script.
 //   - Under InTx, with a Begin of your own, the plugin does nothing and logs one warning.

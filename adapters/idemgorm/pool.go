@@ -59,6 +59,9 @@ func (p *pool) PrepareContext(ctx context.Context, query string) (*sql.Stmt, err
 // GetDBConn implements [gorm.GetDBConnector].
 func (p *pool) GetDBConn() (*sql.DB, error) { return p.db, nil }
 
+// Ping is a method of GORM's cache, whose place the pool may have taken.
+func (p *pool) Ping() error { return p.db.PingContext(context.Background()) }
+
 // BeginTx implements [gorm.ConnPoolBeginner].
 func (p *pool) BeginTx(ctx context.Context, opts *sql.TxOptions) (gorm.ConnPool, error) {
 	if r := p.runOf(ctx); r != nil {

@@ -320,3 +320,27 @@ func (a *app) testThrottledToTheDeadline(t *testing.T) {
 		assert.LessOrEqual(t, time.Since(began), 9*time.Second)
 	}
 }
+
+// The claim is written, though its response is an error, and the SDK's retry is throttled. So are the first commits.
+func (a *app) testThrottledRetries(t *testing.T) {
+	var requests int
+	a.setHook(func(_, _ string, send func() mototest.Response) mototest.Response {
+		time.Sleep(time.Millisecond)
+		switch requests++; requests {
+		case 1:
+			send()
+			return mototest.Response{Status: http.StatusInternalServerError}
+		case 2, 4, 5:
+			return overloaded
+		}
+		return send()
+	})
+	ctx, hangUp := context.WithCancel(t.Context())
+	defer hangUp()
+	_, err := a.InTx().Run(ctx, claimOf("k"), time.Hour, func(ctx context.Context) ([]byte, error) {
+		defer hangUp()
+		return a.pay(ctx)
+	})
+	require.NoError(t, err)
+	assert.Equal(t, 1, a.payments())
+}

@@ -45,7 +45,7 @@ const (
 // of Run, unless [WithReruns] is set, and so is a write that DynamoDB finds invalid. A commit that
 // conflicts with another is repeated for a second or two, and a throttled one for 10 seconds, or until
 // the context ends. After that the error is [idem.Transient], like any other refusal. Other throttled
-// requests are repeated for 10 seconds too, in place of the client's retries, and never past the
+// requests are repeated for 10 seconds too, in place of the client's retries, and stop at the
 // context's deadline.
 //
 // A Run inside the work of another one has a transaction of its own, which commits first. If it has
@@ -123,7 +123,7 @@ func (t *transaction) begin(ctx context.Context) (*idemstore.Record, error) {
 	limited, cancel := limit(ctx)
 	defer cancel()
 	t.renewAt = time.Now().Add(renewalInterval)
-	won, err := whileThrottled(limited, func() (bool, error) { return t.store.Claim(limited, t.claim, lease) })
+	won, err := t.store.Claim(limited, t.claim, lease)
 	t.held = won || err != nil && ctx.Err() != nil // a caller that hangs up will soon try again
 	if err != nil {
 		return nil, err
@@ -256,18 +256,21 @@ func (t *transaction) send(ctx context.Context, items []types.TransactWriteItem,
 		}
 		var pause time.Duration
 		var repeat bool
+		pauseCtx := ctx
 		switch {
 		case err == nil:
 			t.held = false
 			return nil
 		case isThrottled(err), hasReason(err, len(items), "ThrottlingError", "ProvisionedThroughputExceeded"):
-			throttles++
+			if throttles++; throttles <= 2 { // these pauses are short, and may save the work of a caller that has hung up
+				pauseCtx = context.WithoutCancel(ctx)
+			}
 			pause, repeat = throttlePause(throttles), !isWorksFault(err, writes)
 		case hasReason(err, len(items), "TransactionConflict"):
 			conflicts++
 			pause, repeat = racePause(conflicts), conflicts < commitAttempts
 		}
-		if !repeat || time.Since(began)+pause > callTimeout || !t.pause(ctx, pause) {
+		if !repeat || time.Since(began)+pause > callTimeout || !t.pause(pauseCtx, pause) {
 			return fmt.Errorf("dynamostore: commit: %w", err)
 		}
 	}

@@ -99,7 +99,9 @@ const (
 // Claim writes c as running and reports whether it did.
 func (s *Store) Claim(ctx context.Context, c idemstore.Claim, lease time.Duration) (bool, error) {
 	claim := s.newItem(c, lease)
-	won, err := s.putIf(ctx, claim, isFree+" OR "+isRepeat, item{":holder": claim[holderName], ":ends": claim[endsName]})
+	won, err := whileThrottled(ctx, func() (bool, error) {
+		return s.putIf(ctx, claim, isFree+" OR "+isRepeat, item{":holder": claim[holderName], ":ends": claim[endsName]})
+	})
 	if hasType[*types.TransactionConflictException](err) { // its holder is committing
 		return false, nil
 	}

@@ -79,6 +79,7 @@ func TestOnMoto(t *testing.T) {
 		"Refusals":               (*app).testRefusals,
 		"ThrottledTable":         (*app).testThrottledTable,
 		"ThrottledSteps":         (*app).testThrottledSteps,
+		"ThrottledRetries":       (*app).testThrottledRetries,
 		"ThrottledCheck":         (*app).testThrottledCheck,
 		"ThrottledToTheDeadline": (*app).testThrottledToTheDeadline,
 		"OneAccount":             (*app).testOneAccount,

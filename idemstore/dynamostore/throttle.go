@@ -66,7 +66,11 @@ func (r unlessThrottled) IsErrorRetryable(err error) bool {
 // GetAttemptToken lets the SDK's adaptive mode pace the requests, until the repeats end.
 func (r unlessThrottled) GetAttemptToken(ctx context.Context) (func(error) error, error) {
 	if pacer, ok := r.Retryer.(aws.RetryerV2); ok && time.Now().Before(r.end) {
-		return pacer.GetAttemptToken(ctx)
+		paced, cancel := context.WithDeadline(ctx, r.end)
+		defer cancel()
+		if release, err := pacer.GetAttemptToken(paced); paced.Err() == nil {
+			return release, err
+		}
 	}
 	return r.GetInitialToken(), nil
 }
