@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore/internal/inboxmessage"
 	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/logging"
 )
@@ -20,7 +21,8 @@ import (
 var ErrUnavailable = errors.New("idemstore: the database can't be reached")
 
 // MessageID returns the ID of a message's claim under [Inbox], and under First of pgstore and
-// sqlstore. Pass it to Lookup or Forget of the [Store]. A message without an id has the zero ID.
+// sqlstore. Pass it to Lookup or Forget of the [Store]. With another [ClaimLayout] than the default, call
+// them with the [OrderedMessageID] too. A message without an id has the zero ID.
 func MessageID(consumer string, id idem.Identity) ID {
 	if id.ID == "" {
 		return ID{}
@@ -131,8 +133,9 @@ func (in *inbox) receive(ctx context.Context, d idem.Delivery, fingerprint Finge
 		run  handlerRun // the last, since a Runner may repeat the work
 		last handlerResult
 	)
-	duplicate, err := in.runner.Run(ctx, claim, in.options.window, func(workCtx context.Context) ([]byte, error) {
-		err := run.call(ctx, workCtx, handle)
+	runCtx := inboxmessage.With(ctx, inboxmessage.Message{Consumer: in.consumer, Identity: id})
+	duplicate, err := in.runner.Run(runCtx, claim, in.options.window, func(workCtx context.Context) ([]byte, error) {
+		err := run.call(ctx, inboxmessage.Without(workCtx), handle)
 		if last = run.resultFor(d, err); last.outcome == idem.Ack {
 			return nil, nil
 		}

@@ -107,6 +107,7 @@ type BatchRunner interface {
 
 	// RunBatch writes the claims of messages under their [MessageID], calls work, and keeps the
 	// claims for keep. They commit with what work writes if it returns nil, or else none does.
+	// With another [ClaimLayout] than the default, Lookup and Forget also need the [OrderedMessageID].
 	//
 	// first tells work for each message whether it is new. An id that occurs twice is new only the
 	// first time, and a message without an id is always new. Unlike Run, RunBatch waits for other

@@ -18,7 +18,7 @@ var errNestedBatch = errkind.New(idem.ErrInvalidOption, "pgstore: a batch can't 
 
 // RunBatch implements [idemstore.BatchRunner].
 func (r *inTx) RunBatch(ctx context.Context, consumer string, messages []idem.Identity, keep time.Duration, work func(context.Context, []bool) error) error {
-	if err := checkKeep(keep); err != nil {
+	if err := r.checkRun(keep); err != nil {
 		return err
 	}
 	if transactionOn(ctx, r.pool) != nil {
@@ -26,12 +26,13 @@ func (r *inTx) RunBatch(ctx context.Context, consumer string, messages []idem.Id
 	}
 	claim := sqlcommon.NewBatchClaim()
 	claim.Token = idemstore.NewToken()
-	batch := &batchClaims{Batch: sqlcommon.NewBatch(consumer, messages), consumer: consumer, messages: messages, keep: keep}
-	_, err := r.run(ctx, claim, sqlcommon.BatchClaimKeep, batch, func(ctx context.Context) ([]byte, error) {
+	batch := &batchClaims{Batch: r.layout.NewBatch(consumer, messages), keep: keep}
+	t := &transaction{claim: claim, rows: r.layout.BatchRows(claim.ID), batch: batch}
+	_, err := r.run(ctx, t, sqlcommon.BatchClaimKeep, func(ctx context.Context) ([]byte, error) {
 		return nil, work(ctx, batch.First)
 	})
 	if err == nil {
-		r.sweeper.Wrote(len(messages))
+		r.sweeper.Wrote(batch.Len())
 	}
 	return err
 }
@@ -39,9 +40,7 @@ func (r *inTx) RunBatch(ctx context.Context, consumer string, messages []idem.Id
 // batchClaims are the claims of a batch's messages. They share the round trip of BEGIN.
 type batchClaims struct {
 	*sqlcommon.Batch
-	consumer string
-	messages []idem.Identity
-	keep     time.Duration
+	keep time.Duration
 }
 
 func (c *batchClaims) queue(b *pgx.Batch, firstBatch string) {

@@ -131,7 +131,7 @@ func (t *transaction) committed(ctx context.Context) {
 	}
 	waiting := t.markCommitted()
 	idemstore.Committed(ctx)
-	t.store.sweeper.Wrote(1)
+	t.store.sweeper.Wrote(len(t.rows))
 	if !t.used && t.runner.ahead == nil && !t.runner.warnedUnused.Swap(true) {
 		sqlcommon.Warn(ctx, t.store.logger, "pgstore: work has succeeded without using its transaction; "+
 			"what it writes through the pool, and not through pgstore.DB, is committed alone", "InTx", t.runner.callSite)

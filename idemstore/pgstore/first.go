@@ -30,11 +30,16 @@ import (
 // has the same IDs and window, so a service can switch. Inside the inbox's handler, First for the same
 // consumer and message returns an error.
 func (s *Store) First(ctx context.Context, tx pgx.Tx, consumer string, id idem.Identity) (bool, error) {
-	if err := cmp.Or(s.checkWindow(), s.checkNotEnclosed(ctx, tx, consumer, id)); err != nil {
+	if err := cmp.Or(s.checkFirst(), s.checkNotEnclosed(ctx, tx, consumer, id)); err != nil {
 		return false, err
 	}
 	if id.ID == "" {
 		return true, nil
+	}
+	messages := []idem.Identity{id}
+	if s.layout != sqlcommon.Hashed {
+		first, err := s.firstBatch(ctx, tx, consumer, messages)
+		return err == nil && first[0], err
 	}
 	claim, none := idemstore.MessageID(consumer, id), []byte{}
 	tag, err := tx.Exec(ctx, s.sql.first, claim[:], none, none, true, nil, s.window)
@@ -43,7 +48,7 @@ func (s *Store) First(ctx context.Context, tx pgx.Tx, consumer string, id idem.I
 		return false, s.wrapError("first", err)
 	}
 	first := tag.RowsAffected() == 1
-	return first, s.wrapError("first", s.checkDuplicates(ctx, tx, consumer, []idem.Identity{id}, []bool{first}))
+	return first, s.wrapError("first", sqlcommon.CheckDuplicates(consumer, messages, []bool{first}, s.unfinishedCounter(ctx, tx)))
 }
 
 // FirstBatch is [Store.First] for many messages, in one round trip for each 10,000, and a second if
@@ -53,35 +58,50 @@ func (s *Store) First(ctx context.Context, tx pgx.Tx, consumer string, id idem.I
 // Transactions with overlapping batches wait for one another. They don't deadlock if each calls
 // FirstBatch once, before its other writes.
 func (s *Store) FirstBatch(ctx context.Context, tx pgx.Tx, consumer string, ids []idem.Identity) ([]bool, error) {
-	if err := cmp.Or(s.checkWindow(), s.checkNotEnclosed(ctx, tx, consumer, ids...)); err != nil {
+	if err := cmp.Or(s.checkFirst(), s.checkNotEnclosed(ctx, tx, consumer, ids...)); err != nil {
 		return nil, err
 	}
-	first, err := sqlcommon.FirstBatch(consumer, ids, func(claims []idemstore.ID) ([]idemstore.ID, error) {
+	return s.firstBatch(ctx, tx, consumer, ids)
+}
+
+func (s *Store) firstBatch(ctx context.Context, tx pgx.Tx, consumer string, ids []idem.Identity) ([]bool, error) {
+	batch := s.layout.NewBatch(consumer, ids)
+	err := batch.Record(func(keys []idemstore.ID) ([]idemstore.ID, error) {
 		var written []byte
-		err := tx.QueryRow(ctx, s.sql.firstBatch, sqlcommon.JoinIDs(claims), s.window.Microseconds()).Scan(&written)
+		err := tx.QueryRow(ctx, s.sql.firstBatch, sqlcommon.JoinIDs(keys), s.window.Microseconds()).Scan(&written)
 		return sqlcommon.SplitIDs(written), err
 	})
-	s.sweeper.Wrote(len(ids))
+	s.sweeper.Wrote(batch.Len())
 	if err == nil {
-		err = s.checkDuplicates(ctx, tx, consumer, ids, first)
+		err = s.settleDuplicates(ctx, tx, batch)
 	}
 	if err != nil {
 		return nil, s.wrapError("first", err)
 	}
-	return first, nil
+	return batch.First, nil
 }
 
-// checkDuplicates takes a round trip only if there are any.
-func (s *Store) checkDuplicates(ctx context.Context, db DBTX, consumer string, messages []idem.Identity, first []bool) error {
-	return sqlcommon.CheckDuplicates(consumer, messages, first, func(ids []idemstore.ID) (unfinished int, err error) {
-		err = db.QueryRow(ctx, s.sql.countUnfinished, sqlcommon.JoinIDs(ids)).Scan(&unfinished)
-		return unfinished, err
+// settleDuplicates takes round trips only if there are any.
+func (s *Store) settleDuplicates(ctx context.Context, db DBTX, batch *sqlcommon.Batch) error {
+	return batch.SettleDuplicates(s.unfinishedCounter(ctx, db), func(keys []idemstore.ID) error {
+		var b pgx.Batch
+		for _, key := range keys {
+			b.Queue(s.sql.forget, key[:])
+		}
+		return db.SendBatch(ctx, &b).Close()
 	})
 }
 
-func (s *Store) checkWindow() error {
+func (s *Store) unfinishedCounter(ctx context.Context, db DBTX) func([]idemstore.ID) (int, error) {
+	return func(ids []idemstore.ID) (unfinished int, err error) {
+		err = db.QueryRow(ctx, s.sql.countUnfinished, sqlcommon.JoinIDs(ids)).Scan(&unfinished)
+		return unfinished, err
+	}
+}
+
+func (s *Store) checkFirst() error {
 	if s.window <= 0 {
 		return fmt.Errorf("pgstore: the window is %v, but must be greater than 0", s.window)
 	}
-	return nil
+	return s.layout.Check("pgstore")
 }

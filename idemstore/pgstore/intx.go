@@ -66,33 +66,31 @@ func (r *inTx) Window() time.Duration { return r.window }
 
 // Run implements [idemstore.Runner].
 func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
-	if err := checkKeep(keep); err != nil {
+	if err := r.checkRun(keep); err != nil {
 		return nil, err
 	}
 	c.Token = idemstore.NewToken()
 	if outer := transactionOn(ctx, r.pool); outer != nil {
 		return r.runInside(ctx, outer, c, keep, work)
 	}
-	return r.run(ctx, c, keep, nil, work)
+	return r.run(ctx, &transaction{claim: c, rows: r.layout.RunRows(ctx, c.ID)}, keep, work)
 }
 
-func checkKeep(keep time.Duration) error {
+func (r *inTx) checkRun(keep time.Duration) error {
 	if keep <= 0 {
 		return errkind.New(idem.ErrInvalidOption, "pgstore: keep is %v, but must be greater than 0", keep)
 	}
-	return nil
+	return r.layout.Check("pgstore")
 }
 
-// run does the work in a transaction of its own. batch is nil, or has more claims.
-func (r *inTx) run(ctx context.Context, c idemstore.Claim, keep time.Duration, batch *batchClaims, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
+// run does the work in a transaction of its own, of which t has only the claims so far.
+func (r *inTx) run(ctx context.Context, t *transaction, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
 	conn, err := r.acquire(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("pgstore: no connection: %w", err)
 	}
-	t := &transaction{
-		store: r.Store, runner: r, claim: c, batch: batch, claimFirst: claimFirstOf(ctx), outer: innermost(ctx),
-		conn: conn, pg: conn.Conn().PgConn(), session: new(session),
-	}
+	t.store, t.runner, t.claimFirst, t.outer = r.Store, r, claimFirstOf(ctx), innermost(ctx)
+	t.conn, t.pg, t.session = conn, conn.Conn().PgConn(), new(session)
 	defer func() { _, _, _ = t.rollback(ctx) }() // after a panic
 	var result []byte
 	if err = t.begin(ctx, keep); err == nil {

@@ -19,7 +19,7 @@ func (r *inTx) runInside(ctx context.Context, outer *transaction, c idemstore.Cl
 		return nil, enclosing.ErrOwnClaim
 	}
 	t := &transaction{
-		store: r.Store, runner: r, claim: c, claimFirst: outer.claimFirst, outer: outer,
+		store: r.Store, runner: r, claim: c, rows: r.layout.RunRows(ctx, c.ID), claimFirst: outer.claimFirst, outer: outer,
 		isSavepoint: true, pg: outer.pg, session: outer.session,
 	}
 	err := t.runInSavepoint(ctx, keep, work)
@@ -34,7 +34,10 @@ func (r *inTx) runInside(ctx context.Context, outer *transaction, c idemstore.Cl
 	if errors.Is(err, idemstore.ErrRunning) {
 		ctx, cancel := context.WithTimeout(ctx, time.Duration(r.timeout))
 		defer cancel()
-		if rec, found, _ := scanRecord(c.ID, outer.managed.QueryRow(ctx, r.sql.lookup, c.ID[:])); found {
+		rec, found, _ := t.lookup(func(key idemstore.ID) (idemstore.Record, bool, error) {
+			return scanRecord(key, outer.managed.QueryRow(ctx, r.sql.lookup, key[:]))
+		})
+		if found {
 			return rec.Answer(c)
 		}
 	}
@@ -61,11 +64,13 @@ func (t *transaction) runInSavepoint(ctx context.Context, keep time.Duration, wo
 		}
 	}()
 	if t.claims() {
-		err := s.timeout.Do(ctx, func(ctx context.Context) error {
-			return t.scanClaim(savepoint.QueryRow(ctx, s.sql.begin, t.beginArgs(keep)...))
-		})
-		if err != nil {
-			return err
+		for _, key := range t.rows {
+			err := s.timeout.Do(ctx, func(ctx context.Context) error {
+				return t.scanClaim(savepoint.QueryRow(ctx, s.sql.begin, t.beginArgs(key, keep)...))
+			})
+			if err != nil {
+				return err
+			}
 		}
 	}
 	result, err := work(t.startWork(ctx))

@@ -22,6 +22,9 @@ const Schema = sqlcommon.PostgresSchema
 // warning for a missing index or another column type. Without [WithSchema] it also warns if
 // sqlstore, which follows the search path, would use another table.
 func (s *Store) Migrate(ctx context.Context) error {
+	if err := s.layout.Check("pgstore"); err != nil {
+		return err
+	}
 	err := sqlcommon.RetryLocked(ctx, s.timeout, func(ctx context.Context) error { return s.timeout.OrDeadline(ctx).Do(ctx, s.migrate) })
 	if err != nil {
 		return fmt.Errorf("pgstore: migrate %s: %w", s.table, err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
 
@@ -27,6 +28,7 @@ type Store struct {
 	table   string // with its schema, quoted
 	locks   sqlcommon.LockSpace
 	window  time.Duration
+	layout  sqlcommon.Layout
 	timeout sqlcommon.Timeout
 	sql     statements
 	logger  *slog.Logger // nil: the default
@@ -57,6 +59,12 @@ func WithLogger(logger *slog.Logger) Option {
 // longer than the broker may take to deliver the message again. The default is a week.
 func WithWindow(d time.Duration) Option {
 	return func(s *Store) { s.window = d }
+}
+
+// WithClaimLayout sets the keys of messages' claims, for all consumers of the Store. The default is
+// [idemstore.HashedClaims]. A running consumer changes it in two deploys: see [idemstore.ClaimLayout].
+func WithClaimLayout(layout idemstore.ClaimLayout) Option {
+	return func(s *Store) { s.layout = sqlcommon.Layout(layout) }
 }
 
 // WithCallTimeout sets how long the store waits for each of its own calls of the database, such as

@@ -39,14 +39,15 @@ type transaction struct {
 	store       *Store
 	runner      *inTx
 	claim       idemstore.Claim
-	batch       *batchClaims  // nil, or more claims
-	claimFirst  any           // the work under a ClaimFirst that the outermost transaction on the connection began in
-	outer       *transaction  // what the context of Run belonged to
-	isSavepoint bool          // of outer
-	conn        *pgxpool.Conn // nil for a savepoint, and after the connection was released
+	rows        []idemstore.ID // the keys of the claim's rows
+	batch       *batchClaims   // nil, or more claims
+	claimFirst  any            // the work under a ClaimFirst that the outermost transaction on the connection began in
+	outer       *transaction   // what the context of Run belonged to
+	isSavepoint bool           // of outer
+	conn        *pgxpool.Conn  // nil for a savepoint, and after the connection was released
 	pg          *pgconn.PgConn
 	connLost    bool       // the rollback has found it closed
-	ctid        pgtype.TID // of the claim's row
+	ctid        pgtype.TID // of the claim's last row
 	managed     *managedTx
 	setup       sqlcommon.SetupFault
 
@@ -85,10 +86,12 @@ func (t *transaction) begin(ctx context.Context, keep time.Duration) error {
 	var refused error
 	b.BeginTx(t.runner.opts)
 	if t.claims() {
-		b.Queue(t.store.sql.begin, t.beginArgs(keep)...).QueryRow(func(row pgx.Row) error {
-			refused = t.scanClaim(row)
-			return nil // after an error pgx would prepare all statements again
-		})
+		for _, key := range t.rows {
+			b.Queue(t.store.sql.begin, t.beginArgs(key, keep)...).QueryRow(func(row pgx.Row) error {
+				refused = cmp.Or(refused, t.scanClaim(row))
+				return nil // after an error pgx would prepare all statements again
+			})
+		}
 	}
 	if batch != nil {
 		batch.queue(&b, t.store.sql.firstBatch)
@@ -103,7 +106,7 @@ func (t *transaction) begin(ctx context.Context, keep time.Duration) error {
 		if err = cmp.Or(refused, err); err != nil || batch == nil {
 			return err
 		}
-		return t.store.wrapError("begin", t.store.checkDuplicates(ctx, t.conn, batch.consumer, batch.messages, batch.First))
+		return t.store.wrapError("begin", t.store.settleDuplicates(ctx, t.conn, batch.Batch))
 	})
 	if err != nil {
 		return err
@@ -111,8 +114,10 @@ func (t *transaction) begin(ctx context.Context, keep time.Duration) error {
 	return ctx.Err()
 }
 
-func (t *transaction) beginArgs(keep time.Duration) []any {
-	return append(writeArgs(t.claim, true, nil, keep), t.store.locks.Key(t.claim.ID))
+func (t *transaction) beginArgs(key idemstore.ID, keep time.Duration) []any {
+	row := t.claim
+	row.ID = key
+	return append(writeArgs(row, true, nil, keep), t.store.locks.Key(t.claim.ID))
 }
 
 // finish returns the statement that writes the result, and fails if the claim is gone. Without a
@@ -195,7 +200,18 @@ func (t *transaction) lookupInPool(ctx context.Context) (idemstore.Record, bool,
 	if t.reached(phaseCommitSent) {
 		ctx = context.WithoutCancel(ctx)
 	}
-	return t.store.Lookup(ctx, t.claim.ID)
+	return t.lookup(func(key idemstore.ID) (idemstore.Record, bool, error) { return t.store.Lookup(ctx, key) })
+}
+
+// lookup returns the first of the claim's rows that read finds.
+func (t *transaction) lookup(read func(key idemstore.ID) (idemstore.Record, bool, error)) (rec idemstore.Record, found bool, err error) {
+	for _, key := range t.rows {
+		if rec, found, err = read(key); found || err != nil {
+			break
+		}
+	}
+	rec.ID = t.claim.ID
+	return rec, found, err
 }
 
 // rollback releases the connection, and looks the claim up in the same round trip. It
@@ -219,10 +235,15 @@ func (t *transaction) rollback(ctx context.Context) (rec idemstore.Record, found
 			return err
 		})
 	}
-	b.Queue(t.store.sql.lookup, t.claim.ID[:]).QueryRow(func(row pgx.Row) (err error) {
-		rec, found, err = scanRecord(t.claim.ID, row)
-		return err
-	})
+	for _, key := range t.rows {
+		b.Queue(t.store.sql.lookup, key[:]).QueryRow(func(row pgx.Row) error {
+			stored, exists, err := scanRecord(t.claim.ID, row)
+			if exists && !found {
+				rec, found = stored, true
+			}
+			return err
+		})
+	}
 	err = t.send(ctx, &b)
 	t.connLost = t.pg.IsClosed()
 	return rec, found, err

@@ -18,11 +18,12 @@ type attempt struct {
 	store  *Store
 	runner *inTx
 	claim  idemstore.Claim
+	rows   []idemstore.ID // the keys of the claim's rows
 	keep   time.Duration
 	work   func(context.Context) ([]byte, error)
 
 	claimBatch func(context.Context, *transaction) error // nil, or writes more claims
-	batchIDs   func() map[idemstore.ID]bool              // nil, or returns those claims
+	batch      *sqlcommon.Batch                          // nil, or those claims
 
 	scope         *txScope      // of the work's latest run; nil before the first
 	claimedAt     time.Time     // by that run
@@ -103,10 +104,23 @@ func (a *attempt) checkTx(ctx context.Context, t *transaction) error {
 	return err
 }
 
-// write runs a statement that writes the claim, and reports whether it did.
-func (a *attempt) write(ctx context.Context, t *transaction, stmt statement, result []byte) (bool, error) {
+// rowValues returns the arguments for one of the claim's rows. Its lock is that of the claim's ID.
+func (a *attempt) rowValues(key idemstore.ID, result []byte) values {
 	v := valuesOf(a.claim, true, result, a.keep)
-	return send(ctx, t, func(ctx context.Context, tx Tx) (bool, error) { return a.store.exec(ctx, tx, stmt, v) })
+	v["id"] = key[:]
+	return v
+}
+
+// write runs a statement for each of rows, and reports whether it has written all of them.
+func (a *attempt) write(ctx context.Context, t *transaction, stmt statement, rows []idemstore.ID, result []byte) (bool, error) {
+	for _, key := range rows {
+		v := a.rowValues(key, result)
+		written, err := send(ctx, t, func(ctx context.Context, tx Tx) (bool, error) { return a.store.exec(ctx, tx, stmt, v) })
+		if err != nil || !written {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // writeClaim returns ErrRunning if there is a claim already, even if its work is done: the lookup
@@ -115,7 +129,7 @@ func (a *attempt) writeClaim(ctx context.Context, t *transaction) error {
 	if !a.claims() {
 		return a.setSavepoint(ctx, t)
 	}
-	won, err := a.write(ctx, t, a.store.sql.begin, nil)
+	won, err := a.write(ctx, t, a.store.sql.begin, a.rows, nil)
 	switch {
 	case sqlcommon.IsConflict(err):
 		return fmt.Errorf("%w: %w", idemstore.ErrRunning, err)
@@ -131,7 +145,7 @@ func (a *attempt) writeClaim(ctx context.Context, t *transaction) error {
 func (a *attempt) callWork(ctx context.Context, tx Tx) (result []byte, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	a.scope = &txScope{store: a.store, runner: a.runner, tx: tx, claim: a.claim, batchIDs: a.batchIDs, outer: innermost(ctx), workCtx: ctx}
+	a.scope = &txScope{store: a.store, runner: a.runner, tx: tx, claim: a.claim, rows: a.rows, batch: a.batch, outer: innermost(ctx), workCtx: ctx}
 	defer func() { err = a.scope.end(err) }()
 	if a.claims() {
 		ctx = idemstore.WithID(ctx, a.claim.ID)
@@ -156,11 +170,15 @@ func (a *attempt) writeResult(ctx context.Context, t *transaction, result []byte
 // finish reports whether the transaction still has its claim. Without a result it only reads, since an
 // update would leave a dead row. On MySQL the update also starts keep anew, which long work needs.
 func (a *attempt) finish(ctx context.Context, t *transaction, result []byte) (bool, error) {
+	rows := a.rows
+	if a.store.dialect.name == PostgreSQL.name { // whose statements find only the row that was written last
+		rows = rows[len(rows)-1:]
+	}
 	if result != nil || time.Since(a.claimedAt) > a.keep/100 {
-		return a.write(ctx, t, a.store.sql.finish, result)
+		return a.write(ctx, t, a.store.sql.finish, rows, result)
 	}
 	query := a.store.sql.verify
-	args := query.args(valuesOf(a.claim, true, nil, a.keep))
+	args := query.args(a.rowValues(rows[0], nil))
 	return send(ctx, t, func(ctx context.Context, tx Tx) (found bool, err error) {
 		err = scanRows(ctx, tx, query.text, args, func(*sql.Rows) error {
 			found = true
@@ -215,7 +233,21 @@ func (a *attempt) resolveFailure(ctx context.Context, cause error) (*idemstore.R
 	}
 	failure.Cause = sqlcommon.DiscardReadOnly(ctx, a.store, failure.Cause)
 	if a.claims() {
-		failure.Stored, failure.LookupErr = a.store.lookupIn(ctx, a.runner.aside, a.claim.ID)
+		failure.Stored, failure.LookupErr = a.lookup(ctx)
 	}
 	return failure.Resolve(ctx)
+}
+
+// lookup returns the first of the claim's rows that exists, or nil.
+func (a *attempt) lookup(ctx context.Context) (*idemstore.Record, error) {
+	for _, key := range a.rows {
+		switch rec, err := a.store.lookupIn(ctx, a.runner.aside, key); {
+		case err != nil:
+			return nil, err
+		case rec != nil:
+			rec.ID = a.claim.ID
+			return rec, nil
+		}
+	}
+	return nil, nil
 }

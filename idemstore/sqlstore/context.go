@@ -73,15 +73,16 @@ type scopeKey struct{}
 
 // txScope is what the context of one run of the work knows of its transaction.
 type txScope struct {
-	store    *Store
-	runner   *inTx
-	tx       Tx
-	claim    idemstore.Claim
-	batchIDs func() map[idemstore.ID]bool // nil, or returns the claims of a batch's messages
-	outer    *txScope                     // what the context of Run belonged to
-	workCtx  context.Context              // ends when the work returns
-	used     atomic.Bool                  // the work has asked for tx
-	setup    sqlcommon.SetupFault
+	store   *Store
+	runner  *inTx
+	tx      Tx
+	claim   idemstore.Claim
+	rows    []idemstore.ID   // the keys of the claim's rows
+	batch   *sqlcommon.Batch // nil, or the claims of a batch's messages
+	outer   *txScope         // what the context of Run belonged to
+	workCtx context.Context  // ends when the work returns
+	used    atomic.Bool      // the work has asked for tx
+	setup   sqlcommon.SetupFault
 
 	mu        sync.Mutex // protects what follows
 	returned  bool       // the work has returned

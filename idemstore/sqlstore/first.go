@@ -37,20 +37,24 @@ func (s *Store) First(ctx context.Context, tx Tx, consumer string, id idem.Ident
 	if id.ID == "" {
 		return true, nil
 	}
-	first, err := s.recordUnlessOwn(ctx, tx, consumer, []idem.Identity{id}, func(ctx context.Context) ([]bool, error) {
-		first, err := s.first(ctx, tx, consumer, id)
+	messages := []idem.Identity{id}
+	first, err := s.recordUnlessOwn(ctx, tx, consumer, messages, func(ctx context.Context) ([]bool, error) {
+		if s.layout != sqlcommon.Hashed {
+			return s.firstBatch(ctx, tx, consumer, messages)
+		}
+		first, err := s.firstHashed(ctx, tx, consumer, id)
 		return []bool{first}, err
 	})
 	return err == nil && first[0], err
 }
 
-func (s *Store) first(ctx context.Context, tx Tx, consumer string, id idem.Identity) (bool, error) {
+func (s *Store) firstHashed(ctx context.Context, tx Tx, consumer string, id idem.Identity) (bool, error) {
 	v := valuesOf(idemstore.Claim{ID: idemstore.MessageID(consumer, id)}, true, nil, s.window)
 	v["token"], v["fingerprint"] = []byte{}, []byte{}
 	first, err := s.exec(ctx, tx, s.sql.first, v)
 	s.sweeper.Wrote(1)
 	if err == nil {
-		err = s.checkDuplicates(ctx, tx, consumer, []idem.Identity{id}, []bool{first})
+		err = sqlcommon.CheckDuplicates(consumer, []idem.Identity{id}, []bool{first}, s.unfinishedCounter(ctx, tx))
 	}
 	return first, s.wrapError("first", err)
 }
@@ -66,36 +70,50 @@ func (s *Store) FirstBatch(ctx context.Context, tx Tx, consumer string, ids []id
 		return nil, err
 	}
 	return s.recordUnlessOwn(ctx, tx, consumer, ids, func(ctx context.Context) ([]bool, error) {
-		return s.firstBatch(ctx, tx, consumer, ids, s.window)
+		return s.firstBatch(ctx, tx, consumer, ids)
 	})
 }
 
-func (s *Store) firstBatch(ctx context.Context, tx Tx, consumer string, ids []idem.Identity, keep time.Duration) ([]bool, error) {
-	first, err := sqlcommon.FirstBatch(consumer, ids, func(claims []idemstore.ID) ([]idemstore.ID, error) {
-		return s.dialect.recordBatch(s, ctx, tx, claims, keep)
-	})
-	s.sweeper.Wrote(len(ids))
-	if err == nil {
-		err = s.checkDuplicates(ctx, tx, consumer, ids, first)
+func (s *Store) firstBatch(ctx context.Context, tx Tx, consumer string, ids []idem.Identity) ([]bool, error) {
+	batch := s.layout.NewBatch(consumer, ids)
+	if err := s.writeBatch(ctx, tx, batch, s.window); err != nil {
+		return nil, err
 	}
+	return batch.First, nil
+}
+
+func (s *Store) writeBatch(ctx context.Context, tx Tx, batch *sqlcommon.Batch, keep time.Duration) error {
+	err := batch.Record(func(keys []idemstore.ID) ([]idemstore.ID, error) {
+		return s.dialect.recordBatch(s, ctx, tx, keys, keep)
+	})
+	s.sweeper.Wrote(batch.Len())
 	if err != nil {
-		return nil, s.wrapError("first", err)
+		return s.wrapError("first", err)
 	}
-	return first, nil
+	return s.wrapError("first", batch.SettleDuplicates(s.unfinishedCounter(ctx, tx), func(keys []idemstore.ID) error {
+		for _, key := range keys { // by key, since on MySQL a join might scan and lock the table
+			if _, err := s.exec(ctx, tx, s.sql.forget, values{"id": key[:]}); err != nil {
+				return err
+			}
+		}
+		return nil
+	}))
 }
 
-// checkDuplicates takes a round trip only if there are any.
-func (s *Store) checkDuplicates(ctx context.Context, tx Tx, consumer string, messages []idem.Identity, first []bool) error {
-	return sqlcommon.CheckDuplicates(consumer, messages, first, func(ids []idemstore.ID) (unfinished int, err error) {
+func (s *Store) unfinishedCounter(ctx context.Context, tx Tx) func([]idemstore.ID) (int, error) {
+	return func(ids []idemstore.ID) (unfinished int, err error) {
 		query := s.sql.countUnfinished
 		err = scanRow(ctx, tx, query.text, query.args(values{"ids": s.dialect.encodeIDs(ids)}), &unfinished)
 		return unfinished, err
-	})
+	}
 }
 
 func (s *Store) checkFirst(ctx context.Context, tx Tx) error {
 	if s.window <= 0 {
 		return fmt.Errorf("sqlstore: the window is %v, but must be greater than 0", s.window)
+	}
+	if err := s.layout.Check("sqlstore"); err != nil {
+		return err
 	}
 	return s.checkUsersTx(ctx, tx)
 }

@@ -109,7 +109,7 @@ func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, w
 	case !r.followsConnection() && r.isHeldAround(ctx, c.ID): // SQLite would wait for its busy timeout
 		return nil, errOwnClaim
 	}
-	a := &attempt{claim: c, keep: keep, work: work}
+	a := &attempt{claim: c, rows: r.layout.RunRows(ctx, c.ID), keep: keep, work: work}
 	rec, err := r.run(ctx, a)
 	if workBegan := a.scope != nil; err != nil && !workBegan {
 		err = r.explainClaim(ctx, c.ID, err)
@@ -122,17 +122,14 @@ func (r *inTx) RunBatch(ctx context.Context, consumer string, messages []idem.Id
 	if err := r.checkRun(ctx, keep); err != nil {
 		return err
 	}
-	var first []bool
-	a := &attempt{
-		claim: sqlcommon.NewBatchClaim(),
-		keep:  sqlcommon.BatchClaimKeep,
-		work:  func(ctx context.Context) ([]byte, error) { return nil, work(ctx, first) },
-	}
+	claim := sqlcommon.NewBatchClaim()
+	a := &attempt{claim: claim, rows: r.layout.BatchRows(claim.ID), keep: sqlcommon.BatchClaimKeep}
+	a.work = func(ctx context.Context) ([]byte, error) { return nil, work(ctx, a.batch.First) }
 	a.claimBatch = func(ctx context.Context, t *transaction) (err error) {
-		first, err = send(ctx, t, func(ctx context.Context, tx Tx) ([]bool, error) {
-			return r.firstBatch(ctx, tx, consumer, messages, keep)
+		a.batch, err = send(ctx, t, func(ctx context.Context, tx Tx) (*sqlcommon.Batch, error) {
+			batch := r.layout.NewBatch(consumer, messages)
+			return batch, r.writeBatch(ctx, tx, batch, keep)
 		})
-		a.batchIDs = claimedIDs(consumer, messages, first)
 		return err
 	}
 	_, err := r.run(ctx, a)
@@ -146,7 +143,7 @@ func (r *inTx) checkRun(ctx context.Context, keep time.Duration) error {
 	case r.isInside(ctx):
 		return errNested
 	}
-	return nil
+	return r.layout.Check("sqlstore")
 }
 
 func (r *inTx) run(ctx context.Context, a *attempt) (*idemstore.Record, error) {
@@ -156,7 +153,7 @@ func (r *inTx) run(ctx context.Context, a *attempt) (*idemstore.Record, error) {
 	}
 	hooks := a.scope.markCommitted()
 	idemstore.Committed(ctx)
-	r.sweeper.Wrote(1)
+	r.sweeper.Wrote(len(a.rows))
 	if r.callSite != "" && !a.scope.used.Load() {
 		r.warnOnce(ctx, r.callSite, "sqlstore: work has succeeded without using its transaction; "+
 			"what it writes through the pool, and not through sqlstore.DB, is committed alone")

@@ -20,6 +20,9 @@ const createAttempts = 3
 // warning for a missing index or another column type. On PostgreSQL without WithSchema it also warns
 // if pgstore, whose default is the schema public, would use another table.
 func (s *Store) Migrate(ctx context.Context) error {
+	if err := s.layout.Check("sqlstore"); err != nil {
+		return err
+	}
 	err := sqlcommon.RetryLocked(ctx, s.timeout, func(ctx context.Context) error {
 		_, err := sqlcommon.Call(ctx, s.timeout.OrDeadline(ctx), func(ctx context.Context) (struct{}, error) {
 			return struct{}{}, sqlcommon.RetryBusy(ctx, func() error { return s.migrate(ctx) })

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/idem-go/idem"
@@ -21,26 +20,13 @@ const ownClaimHint = "the work around this call has claimed the same ID; remove 
 
 var errOwnClaim = errkind.New(enclosing.ErrOwnClaim, "sqlstore: %s", ownClaimHint)
 
-// claimedIDs returns a function that makes the set of the IDs that a batch has claimed.
-func claimedIDs(consumer string, messages []idem.Identity, first []bool) func() map[idemstore.ID]bool {
-	return sync.OnceValue(func() map[idemstore.ID]bool {
-		ids := make(map[idemstore.ID]bool, len(messages))
-		for i, message := range messages {
-			if first[i] {
-				ids[idemstore.MessageID(consumer, message)] = true
-			}
-		}
-		return ids
-	})
-}
-
 // holders returns the running transactions around ctx that have claimed id.
 func holders(ctx context.Context, id idemstore.ID) (scopes []*txScope) {
 	if id == (idemstore.ID{}) {
 		return nil
 	}
 	for scope := innermost(ctx); scope != nil; scope = scope.outer {
-		if scope.workCtx.Err() == nil && (scope.claim.ID == id || scope.batchIDs != nil && scope.batchIDs()[id]) {
+		if scope.workCtx.Err() == nil && (scope.claim.ID == id || scope.batch != nil && scope.batch.IsNew(id)) {
 			scopes = append(scopes, scope)
 		}
 	}
@@ -93,7 +79,7 @@ func (s *Store) recordUnlessOwn(ctx context.Context, tx Tx, consumer string, mes
 		}
 		for _, scope := range holders(ctx, idemstore.MessageID(consumer, message)) {
 			// Only the holder's own transaction sees its token, and only in the holder's table.
-			switch stored, err := s.lookup(ctx, tx, scope.claim.ID); {
+			switch stored, err := s.lookup(ctx, tx, scope.rows[0]); {
 			case err != nil:
 				return nil, s.wrapError("first", err)
 			case stored != nil && stored.Token == scope.claim.Token:

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
 
@@ -18,6 +19,7 @@ type Store struct {
 	dialect Dialect
 	sql     statements
 	window  time.Duration
+	layout  sqlcommon.Layout
 	timeout sqlcommon.Timeout
 	schema  string       // empty: the connection decides
 	table   string       // as it stands in SQL
@@ -57,6 +59,12 @@ func WithSchema(name string) Option {
 // WithLogger sets where the store's warnings go. The default is [slog.Default].
 func WithLogger(logger *slog.Logger) Option {
 	return func(s *Store) { s.logger = logger }
+}
+
+// WithClaimLayout sets the keys of messages' claims, for all consumers of the Store. The default is
+// [idemstore.HashedClaims]. A running consumer changes it in two deploys: see [idemstore.ClaimLayout].
+func WithClaimLayout(layout idemstore.ClaimLayout) Option {
+	return func(s *Store) { s.layout = sqlcommon.Layout(layout) }
 }
 
 // WithCallTimeout sets how long the store waits for each of its own calls of the database, such as

@@ -1,9 +1,11 @@
 package sqlcommon
 
 import (
-	"bytes"
+	"cmp"
+	"errors"
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
 	"time"
 
@@ -19,36 +21,39 @@ const batchSize = 10_000
 
 const idSize = len(idemstore.ID{})
 
-// FirstBatch reports for each message whether it is new. record gets each of the [Batch.Chunks],
-// writes its claims in the order given, and returns the IDs of the new ones.
+// FirstBatch is used only by earlier releases of the stores.
 func FirstBatch(consumer string, messages []idem.Identity, record func([]idemstore.ID) ([]idemstore.ID, error)) ([]bool, error) {
 	batch := NewBatch(consumer, messages)
-	for chunk := range batch.Chunks() {
-		written, err := record(chunk)
-		if err != nil {
-			return nil, err
-		}
-		if err := batch.MarkNew(written); err != nil {
-			return nil, err
-		}
+	if err := batch.Record(record); err != nil {
+		return nil, err
 	}
 	return batch.First, nil
+}
+
+// NewBatch is used only by earlier releases of the stores.
+func NewBatch(consumer string, messages []idem.Identity) *Batch {
+	return Hashed.NewBatch(consumer, messages)
 }
 
 // Batch is the claims of many messages.
 type Batch struct {
 	First []bool // for each message, whether it is known to be new
 
-	ids      []idemstore.ID
-	position map[idemstore.ID]int // of the first message with that ID
+	layout   Layout
+	consumer string
+	messages []idem.Identity
+	rows     []idemstore.ID
+	position map[idemstore.ID]int // of the first message with that hashed ID, or that key of a row
+	lone     map[int]idemstore.ID // by position, the row that was written if the message's other row was not
 }
 
 // NewBatch returns a Batch in which only the messages without an id are new so far.
-func NewBatch(consumer string, messages []idem.Identity) *Batch {
+func (l Layout) NewBatch(consumer string, messages []idem.Identity) *Batch {
 	b := &Batch{
-		First:    make([]bool, len(messages)),
-		ids:      make([]idemstore.ID, 0, len(messages)),
+		First: make([]bool, len(messages)), layout: l, consumer: consumer, messages: messages,
+		rows:     make([]idemstore.ID, 0, len(messages)),
 		position: make(map[idemstore.ID]int, len(messages)),
+		lone:     make(map[int]idemstore.ID),
 	}
 	for i, message := range messages {
 		if message.ID == "" {
@@ -57,17 +62,35 @@ func NewBatch(consumer string, messages []idem.Identity) *Batch {
 		}
 		id := idemstore.MessageID(consumer, message)
 		if _, seen := b.position[id]; !seen {
-			b.position[id] = i
-			b.ids = append(b.ids, id)
+			b.rows = l.appendRows(b.rows, id, consumer, message)
+			b.position[id], b.position[b.rows[len(b.rows)-1]] = i, i
 		}
 	}
-	slices.SortFunc(b.ids, func(a, b idemstore.ID) int { return bytes.Compare(a[:], b[:]) })
+	sortKeys(b.rows)
 	return b
 }
 
-// Chunks returns the IDs for each statement. It has each ID once, and all transactions get theirs in
-// the same order, so that overlapping batches don't deadlock.
-func (b *Batch) Chunks() iter.Seq[[]idemstore.ID] { return slices.Chunk(b.ids, batchSize) }
+// Len returns the number of rows.
+func (b *Batch) Len() int { return len(b.rows) }
+
+// Chunks returns the keys of the rows for each statement. It has each key once, and all transactions get
+// theirs in the same order.
+func (b *Batch) Chunks() iter.Seq[[]idemstore.ID] { return slices.Chunk(b.rows, batchSize) }
+
+// Record passes each of the [Batch.Chunks] to write, which writes its rows in the order given, and returns
+// the keys of the new ones.
+func (b *Batch) Record(write func([]idemstore.ID) ([]idemstore.ID, error)) error {
+	for chunk := range b.Chunks() {
+		written, err := write(chunk)
+		if err != nil {
+			return err
+		}
+		if err := b.MarkNew(written); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // IsNew reports whether the batch has written the claim of that ID.
 func (b *Batch) IsNew(id idemstore.ID) bool {
@@ -75,16 +98,36 @@ func (b *Batch) IsNew(id idemstore.ID) bool {
 	return ok && b.First[i]
 }
 
-// MarkNew records that a statement has written the claims of these IDs.
+// MarkNew records that a statement has written the rows with these keys.
 func (b *Batch) MarkNew(written []idemstore.ID) error {
-	for _, id := range written {
-		i, ok := b.position[id]
+	for _, key := range written {
+		i, ok := b.position[key]
 		if !ok {
-			return fmt.Errorf("the database returned the id %x, which is not in the batch", id)
+			return fmt.Errorf("the database returned the id %x, which is not in the batch", key)
 		}
+		if _, hasOther := b.lone[i]; b.layout == Both && !hasOther {
+			b.lone[i] = key
+			continue
+		}
+		delete(b.lone, i)
 		b.First[i] = true
 	}
 	return nil
+}
+
+// SettleDuplicates follows the last chunk. It calls [CheckDuplicates] with count, unless all rows are
+// ordered: those are never unfinished, and on MySQL the search would lock gaps.
+//
+// Then it removes the new rows of duplicates that had only one of their two. Otherwise the two rows would
+// keep renewing each other, and the new one would lack the fingerprint.
+func (b *Batch) SettleDuplicates(count func([]idemstore.ID) (int, error), remove func([]idemstore.ID) error) (err error) {
+	if b.layout != Ordered {
+		err = CheckDuplicates(b.consumer, b.messages, b.First, count)
+	}
+	if len(b.lone) == 0 || err != nil && !errors.Is(err, idemstore.ErrRunning) {
+		return err
+	}
+	return cmp.Or(remove(slices.Collect(maps.Values(b.lone))), err)
 }
 
 // CheckDuplicates returns ErrRunning if a message that isn't first has an unfinished claim, such as
