@@ -1,6 +1,7 @@
 package idemstore_test
 
 import (
+	"encoding/hex"
 	"regexp"
 	"strings"
 	"testing"
@@ -8,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/paging"
 )
@@ -31,6 +33,17 @@ func TestIDsStayAsTheyAre(t *testing.T) {
 	id := idemstore.NewID("http", "pay", "ann", "k1")
 	assert.Equal(t, "", idemstore.IDFrom(t.Context()))
 	assert.Equal(t, "fc5d954a-1dc0-8d03-b1d8-1e6a5806da76", idemstore.IDFrom(idemstore.WithID(t.Context(), id)))
+}
+
+func TestOrderedKeysStayAsTheyAre(t *testing.T) {
+	for id, want := range map[string]string{
+		"m1":                                   "ff30fd6d31000000000000000000000000000008eb7cc313a28f14ac3e5ba4b0",
+		"0193f2a4-7c1e-7b52-9d3a-5e8f10c4b6d7": "ff30fd30313933663261342d376331652d3762a36c04278873586443fcaa892d",
+		"":                                     strings.Repeat("0", 64),
+	} {
+		key := idemstore.OrderedMessageID("billing", idem.IDAt(id, "orders"))
+		assert.Equal(t, want, hex.EncodeToString(key[:]), id)
+	}
 }
 
 func TestIDFromIsAUUID(t *testing.T) {

@@ -3,6 +3,7 @@ package pgstore
 import (
 	"context"
 	"net"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqltest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
 	"github.com/idem-go/idem/internal/testkit"
@@ -20,10 +22,16 @@ import (
 )
 
 func newSubject(t testing.TB, timeout time.Duration, change ...func(*pgxpool.Config)) *sqltest.Subject {
-	a, logs := newApp(t), &testkit.Log{}
-	pool := pgtest.Pool(t, testkit.Postgres.URL(), append(change, pgtest.Param("search_path", a.schema))...)
-	s := New(pool, WithSchema(a.schema), WithWindow(sqltest.Window), WithLogger(logs.Logger()), WithCallTimeout(timeout))
+	a := newApp(t)
+	return a.subject(pgtest.Pool(t, testkit.Postgres.URL(), append(change, pgtest.Param("search_path", a.schema))...), timeout, idemstore.HashedClaims)
+}
+
+func (a *app) subject(pool *pgxpool.Pool, timeout time.Duration, layout idemstore.ClaimLayout) *sqltest.Subject {
+	logs := &testkit.Log{}
+	s := New(pool, WithSchema(a.schema), WithWindow(sqltest.Window), WithLogger(logs.Logger()), WithCallTimeout(timeout), WithClaimLayout(layout))
 	return &sqltest.Subject{
+		Layout: layout, StrictRunner: s.InTx(pgx.TxOptions{IsoLevel: pgx.Serializable}), Nests: true,
+		Replica: func(layout idemstore.ClaimLayout) *sqltest.Subject { return a.subject(pool, timeout, layout) },
 		Dialect: "PostgreSQL", Store: s, Runner: s.InTx(pgx.TxOptions{}), Log: logs,
 		Migrate: s.Migrate, Sweep: s.sweep, AfterCommit: AfterCommit, Count: func(from string) int { return a.count(from) },
 		Maintenance: map[string]func(context.Context) error{"Outbox.Migrate": s.Outbox("events").Migrate},
@@ -40,6 +48,7 @@ func newSubject(t testing.TB, timeout time.Duration, change ...func(*pgxpool.Con
 			return s.Outbox("events").Enqueue(ctx, tx, idemoutbox.Message{Topic: "paid"})
 		},
 		Exec: func(ctx context.Context, text string, args ...any) error {
+			text = strings.Replace(text, "INTO payments", a.sql("INTO %s.payments"), 1) // PgBouncer takes no search path
 			_, err := DB(ctx, pool).Exec(ctx, text, args...)
 			return err
 		},
@@ -57,6 +66,16 @@ func TestCommonRules(t *testing.T) {
 		s.Proxy = proxy
 		return s
 	})
+}
+
+func TestLayouts(t *testing.T) {
+	sqltest.RunLayouts(t, func(t *testing.T) *sqltest.Subject {
+		return newSubject(t, time.Minute, pgtest.MaxConns(testkit.ByTier[int32](6, 6, 32)))
+	})
+}
+
+func TestSwitchOfLayoutsThroughPgBouncer(t *testing.T) {
+	newApp(t).subject(pgtest.Pool(t, testkit.Postgres.URL(), pgtest.Bouncer(t)), time.Minute, idemstore.HashedClaims).CheckSwitch(t)
 }
 
 func TestLongWaits(t *testing.T) {

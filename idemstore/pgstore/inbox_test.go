@@ -14,23 +14,29 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/idemstore/pgstore/internal/pgtest"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
 func TestInboxAndOnce(t *testing.T) {
 	t.Parallel()
+	storetest.EachLayout(t, testInboxAndOnce)
+}
+
+func testInboxAndOnce(t *testing.T, layout idemstore.ClaimLayout) {
 	proxy := testproxy.New(t, pgtest.Addr())
 	a := newApp(t, func(cfg *pgxpool.Config) {
 		cfg.ConnConfig.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", proxy.Addr())
 		}
 	})
-	store := New(a.pool, WithSchema(a.schema), WithWindow(inboxtest.Window))
+	store := New(a.pool, WithSchema(a.schema), WithWindow(inboxtest.Window), WithClaimLayout(layout))
 	outbox := store.Outbox("billing")
 	require.NoError(t, outbox.Migrate(t.Context()))
 	inboxtest.Run(t, inboxtest.Database{
 		Store:       store,
+		Layout:      layout,
 		Runner:      store.InTx(pgx.TxOptions{}),
 		Outbox:      outbox,
 		Enqueuer:    outbox.Enqueuer(a.pool),

@@ -3,6 +3,7 @@ package pgstore
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -53,10 +54,18 @@ func TestRoundTrips(t *testing.T) {
 		require.ErrorIs(t, err, errWork)
 	}), "work that fails")
 	assert.EqualValues(t, 2, trips(func() { a.again("a", "paid") }), "work that was done before")
-	for _, handle := range inboxAndDo(a) {
-		id := ""
-		assert.Equal(t, plain, trips(func() { id += "m"; require.NoError(t, handle(t.Context(), id)) }), "a new message")
-		assert.EqualValues(t, 2, trips(func() { _ = handle(t.Context(), id) }), "its duplicate")
+	id := ""
+	for layout := range idemstore.OrderedClaims + 1 {
+		WithClaimLayout(layout)(a.Store)
+		for _, handle := range inboxAndDo(a) {
+			assert.Equal(t, plain, trips(func() { id += "m"; require.NoError(t, handle(t.Context(), id)) }), "a new message")
+			assert.EqualValues(t, 2, trips(func() { _ = handle(t.Context(), id) }), "its duplicate")
+		}
+		assert.Equal(t, 2, trips(func() {
+			id += "m"
+			require.NoError(t, a.Runner.(idemstore.BatchRunner).RunBatch(t.Context(), "batch", []idem.Identity{{ID: id}}, time.Hour,
+				func(context.Context, []bool) error { return nil }))
+		}), "a batch without work")
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 )
 
 // BatchHandler is the handler of a BatchInbox.
@@ -23,7 +24,9 @@ func (db Database) testBatches(t *testing.T) {
 	t.Run("results", db.testBatchResults)
 	t.Run("duplicates", db.testBatchDuplicates)
 	t.Run("shares claims with Inbox", db.testBatchSwitch)
-	t.Run("an unfinished claim", db.testBatchUnfinished)
+	if db.Layout != idemstore.OrderedClaims { // which are never unfinished
+		t.Run("an unfinished claim", db.testBatchUnfinished)
+	}
 	t.Run("a failed statement", db.testBatchStatement)
 	t.Run("timeout", db.testBatchTimeout)
 	if db.Proxy != nil {
@@ -249,7 +252,7 @@ func (db Database) testBatchSwitch(t *testing.T) {
 	equal(t, "BatchInbox after Inbox", db.ReceiveBatch(t, db.inserting(succeeds), "old", "new"), skipped+", handled")
 	equal(t, "Inbox after BatchInbox", Receive(db.inbox(returns(nil)), idIn(t, "new"), nil), skipped)
 
-	rec, _, err := db.Store.Lookup(t.Context(), idemstore.MessageID(consumer, idem.IDAt(idIn(t, "new"), queue)))
+	rec, _, err := db.Store.Lookup(t.Context(), storetest.RowKey(db.Layout, consumer, idem.IDAt(idIn(t, "new"), queue)))
 	equal(t, "Lookup", err, nil)
 	equal(t, "window", rec.Left.Round(time.Hour), Window)
 }

@@ -32,6 +32,7 @@ var errDeclined = errors.New("declined")
 type Database struct {
 	Store       idemstore.Store
 	Runner      idemstore.Runner
+	Layout      idemstore.ClaimLayout
 	Outbox      idemoutbox.Admin                // an empty one
 	Enqueuer    idemoutbox.Enqueuer             // of Outbox
 	Insert      func(ctx context.Context) error // a row, in the transaction of ctx
@@ -127,7 +128,7 @@ func (db Database) testFirst(t *testing.T) {
 	equal(t, "Inbox", Receive(handle, "new", nil), handled)
 	equal(t, "First after Inbox", db.First(consumer, idem.IDAt("new", queue)), false)
 
-	rec, _, err := db.Store.Lookup(t.Context(), idemstore.MessageID(consumer, idem.IDAt("new", queue)))
+	rec, _, err := db.Store.Lookup(t.Context(), storetest.RowKey(db.Layout, consumer, idem.IDAt("new", queue)))
 	equal(t, "Lookup", err, nil)
 	equal(t, "window", rec.Left.Round(time.Hour), Window)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 )
 
 // batch records ids in a transaction that ends with end.
@@ -69,7 +70,7 @@ func (s *Subject) checkBatch(t *testing.T) {
 		want(t, "new", fmt.Sprint(first), step.first)
 	}
 	want(t, "new to First", single("a"), false)
-	rec, _, err := s.Store.Lookup(t.Context(), idemstore.MessageID("billing", idem.ID("a")))
+	rec, _, err := s.Store.Lookup(t.Context(), storetest.RowKey(s.Layout, "billing", idem.ID("a")))
 	wantError(t, err, nil)
 	want(t, "done", rec.Done, true)
 	want(t, "time left", rec.Left.Round(10*time.Minute), Window)

@@ -41,6 +41,12 @@ type Subject struct {
 	First      func(ctx context.Context, id idem.Identity) (bool, error)
 	FirstBatch func(ctx context.Context, ids []idem.Identity) ([]bool, error)
 	Enqueue    func(ctx context.Context) error // into an outbox that has no table
+
+	// These are for RunLayouts.
+	Layout       idemstore.ClaimLayout
+	Replica      func(idemstore.ClaimLayout) *Subject // another store on the same pool
+	StrictRunner idemstore.Runner                     // SERIALIZABLE; on MySQL, REPEATABLE READ
+	Nests        bool                                 // a Run may be inside another
 }
 
 // Run runs the suite, with a new Subject for each check.

@@ -42,8 +42,7 @@ func (s *Subject) checkSweep(t *testing.T) {
 	})
 }
 
-// checkSweepOfPartitions has live claims at the ctids of the expired ones, in other partitions.
-func (s *Subject) checkSweepOfPartitions(t *testing.T) {
+func (s *Subject) partition(t *testing.T) {
 	switch s.Dialect {
 	case "PostgreSQL":
 		s.script(t, "ALTER TABLE idem_claims RENAME TO plain",
@@ -53,6 +52,11 @@ func (s *Subject) checkSweepOfPartitions(t *testing.T) {
 	case "MySQL":
 		s.script(t, "ALTER TABLE idem_claims PARTITION BY KEY (id) PARTITIONS 2")
 	}
+}
+
+// checkSweepOfPartitions has live claims at the ctids of the expired ones, in other partitions.
+func (s *Subject) checkSweepOfPartitions(t *testing.T) {
+	s.partition(t)
 	s.addExpired(t, numbered(0, 1))
 	for i := range 8 {
 		wantError(t, s.run(t.Context(), fmt.Sprint(i), s.pay), nil)

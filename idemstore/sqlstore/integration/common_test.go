@@ -16,6 +16,7 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqltest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemstore/sqlstore/internal/testhook"
@@ -39,9 +40,16 @@ func newSubject(t testing.TB, dialect Dialect, route func(addr string) string) *
 }
 
 func newSubjectOn(t testing.TB, db *sql.DB, dialect Dialect, opts ...Option) *sqltest.Subject {
-	a, logs := newAppOn(t, db, dialect), &testkit.Log{}
-	s := New(db, dialect, append(opts, WithWindow(sqltest.Window), WithLogger(logs.Logger()))...)
+	return newAppOn(t, db, dialect).subject(idemstore.HashedClaims, opts...)
+}
+
+func (a *app) subject(layout idemstore.ClaimLayout, opts ...Option) *sqltest.Subject {
+	db, dialect, logs := a.db, a.dialect, &testkit.Log{}
+	s := New(db, dialect, append(opts, WithWindow(sqltest.Window), WithLogger(logs.Logger()), WithClaimLayout(layout))...)
+	strict := map[string]sql.IsolationLevel{"PostgreSQL": sql.LevelSerializable, "MySQL": sql.LevelRepeatableRead}
 	return &sqltest.Subject{
+		Layout: layout, StrictRunner: s.InSQLTx(&sql.TxOptions{Isolation: strict[nameOf(dialect)]}),
+		Replica: func(layout idemstore.ClaimLayout) *sqltest.Subject { return a.subject(layout) },
 		Dialect: nameOf(dialect), Store: s, Runner: s.InSQLTx(nil), Log: logs,
 		Migrate: s.Migrate, Sweep: a.sweep, AfterCommit: AfterCommit, Count: a.count,
 		Maintenance: map[string]func(context.Context) error{
@@ -89,6 +97,18 @@ func TestCommonRules(t *testing.T) {
 			})
 			s.Proxy = proxy
 			return s
+		})
+	})
+}
+
+func TestLayouts(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, d database) {
+		spareSQLite(t, d.dialect)
+		sqltest.RunLayouts(t, func(t *testing.T) *sqltest.Subject {
+			db := d.open(t)
+			db.SetMaxOpenConns(testkit.ByTier(poolSize, poolSize, 32))
+			return newSubjectOn(t, db, d.dialect)
 		})
 	})
 }

@@ -30,38 +30,43 @@ var hangingStatement = map[string]string{
 func TestInboxAndOnce(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, d database) {
-		db, proxy := openBehindProxy(t, d)
-		a := newAppOn(t, db, d.dialect)
-		store := New(db, d.dialect, WithWindow(inboxtest.Window))
-		outbox := NewOutbox(db, d.dialect, "billing")
-		require.NoError(t, outbox.Migrate(t.Context()))
-		inboxtest.Run(t, inboxtest.Database{
-			Store:       store,
-			Runner:      store.InSQLTx(nil),
-			Outbox:      outbox,
-			Enqueuer:    outbox.Enqueuer(db),
-			Rows:        a.payments,
-			AfterCommit: AfterCommit,
-			Proxy:       proxy,
-			Insert: func(ctx context.Context) error {
-				_, err := DB(ctx, db).ExecContext(ctx, "INSERT INTO payments VALUES ('x')")
+		storetest.EachLayout(t, d.testInboxAndOnce)
+	})
+}
+
+func (d database) testInboxAndOnce(t *testing.T, layout idemstore.ClaimLayout) {
+	db, proxy := openBehindProxy(t, d)
+	a := newAppOn(t, db, d.dialect)
+	store := New(db, d.dialect, WithWindow(inboxtest.Window), WithClaimLayout(layout))
+	outbox := NewOutbox(db, d.dialect, "billing")
+	require.NoError(t, outbox.Migrate(t.Context()))
+	inboxtest.Run(t, inboxtest.Database{
+		Store:       store,
+		Layout:      layout,
+		Runner:      store.InSQLTx(nil),
+		Outbox:      outbox,
+		Enqueuer:    outbox.Enqueuer(db),
+		Rows:        a.payments,
+		AfterCommit: AfterCommit,
+		Proxy:       proxy,
+		Insert: func(ctx context.Context) error {
+			_, err := DB(ctx, db).ExecContext(ctx, "INSERT INTO payments VALUES ('x')")
+			return err
+		},
+		Hang: func(ctx context.Context) error {
+			_, err := DB(ctx, db).ExecContext(ctx, hangingStatement[nameOf(d.dialect)])
+			return err
+		},
+		Fail: func(ctx context.Context) error {
+			return execScript(ctx, DB(ctx, db), "INSERT INTO payments VALUES ('too', 'many')")
+		},
+		First: func(consumer string, id idem.Identity) (first bool) {
+			require.NoError(t, plain(db)(t.Context(), func(ctx context.Context, tx Tx) (err error) {
+				first, err = store.First(ctx, tx, consumer, id)
 				return err
-			},
-			Hang: func(ctx context.Context) error {
-				_, err := DB(ctx, db).ExecContext(ctx, hangingStatement[nameOf(d.dialect)])
-				return err
-			},
-			Fail: func(ctx context.Context) error {
-				return execScript(ctx, DB(ctx, db), "INSERT INTO payments VALUES ('too', 'many')")
-			},
-			First: func(consumer string, id idem.Identity) (first bool) {
-				require.NoError(t, plain(db)(t.Context(), func(ctx context.Context, tx Tx) (err error) {
-					first, err = store.First(ctx, tx, consumer, id)
-					return err
-				}))
-				return first
-			},
-		})
+			}))
+			return first
+		},
 	})
 }
 
