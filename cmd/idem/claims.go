@@ -180,7 +180,7 @@ func (how claimChange) applyAll(ctx context.Context, store claimStore, claims []
 		if err := ctx.Err(); err != nil {
 			return changed, err
 		}
-		applied, err := how.applyIfUnchanged(context.WithoutCancel(ctx), store, claim.record)
+		applied, err := how.applyIfUnchanged(context.WithoutCancel(ctx), store, claim)
 		if err != nil {
 			return changed, err
 		}
@@ -193,9 +193,12 @@ func (how claimChange) applyAll(ctx context.Context, store claimStore, claims []
 }
 
 // applyIfUnchanged reads the claim again, since the question may have been open for long.
-func (how claimChange) applyIfUnchanged(ctx context.Context, store claimStore, shown idemstore.Record) (bool, error) {
-	now, found, err := store.Lookup(ctx, shown.ID)
-	if err != nil || !found || now.Claim != shown.Claim || now.Done != shown.Done {
+func (how claimChange) applyIfUnchanged(ctx context.Context, store claimStore, shown claimRow) (bool, error) {
+	if added, _, err := readRows(ctx, store, shown.absent); err != nil || len(added) > 0 {
+		return false, err
+	}
+	now, found, err := store.Lookup(ctx, shown.record.ID)
+	if err != nil || !found || now.Claim != shown.record.Claim || now.Done != shown.record.Done {
 		return false, err
 	}
 	return how.apply(ctx, store, now)
@@ -272,6 +275,7 @@ type claimRow struct {
 	ProviderKey string    `json:"provider_key"`
 
 	record idemstore.Record
+	absent []idemstore.ID // the keys of other layouts, under which the message had no row
 }
 
 func newClaimRow(id, kind string, rec idemstore.Record) claimRow {

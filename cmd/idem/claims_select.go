@@ -21,7 +21,10 @@ const selectorHelp = `A store keeps only a hash of the names, so they must be ex
   --claim CLAIM...                        claims that "idem claims unfinished" has listed
 
 QUEUE and ID are the attributes "queue" and "id" of the consumer's log lines. On JetStream the queue is
-STREAM/CONSUMER, and on Redis STREAM/GROUP. Give --queue '' if the identities have no destination.`
+STREAM/CONSUMER, and on Redis STREAM/GROUP. Give --queue '' if the identities have no destination.
+
+A message that was handled under the layout HashedAndOrderedClaims has two claims. Name it with
+--consumer, which finds both.`
 
 // selector has the flags that say what the arguments of a command name.
 type selector struct {
@@ -54,8 +57,10 @@ type work struct {
 // candidate is a claim that a piece of work may have.
 type candidate struct {
 	kind string
-	id   idemstore.ID
+	keys []idemstore.ID // of its rows in any layout; the first is the claim's ID
 }
+
+func newCandidate(kind string, keys ...idemstore.ID) candidate { return candidate{kind, keys} }
 
 func (s *selector) parse(args []string) ([]work, error) {
 	works := make([]work, len(args))
@@ -82,7 +87,7 @@ func (s *selector) parseOne(arg string) (work, error) {
 		if err != nil || len(id) != len(idemstore.ID{}) {
 			return work{}, fmt.Errorf("the claim is %q, but must be 64 hexadecimal digits", arg)
 		}
-		return work{name: arg, description: "the id " + arg, candidates: []candidate{{"", idemstore.ID(id)}}}, nil
+		return work{name: arg, description: "the id " + arg, candidates: []candidate{newCandidate("", idemstore.ID(id))}}, nil
 	case s.endpoint != "":
 		// The endpoint only computes the id, so any runner and policy will do.
 		endpoint, err := idemhttp.New(&idemstore.ClaimFirst{Store: idemstore.NewMemory()}, s.endpoint,
@@ -91,13 +96,13 @@ func (s *selector) parseOne(arg string) (work, error) {
 			return work{}, err
 		}
 		description := fmt.Sprintf("the key %q of the scope %q at the endpoint %q", arg, s.scope, s.endpoint)
-		return work{name: arg, description: description, candidates: []candidate{{"request", endpoint.ID(s.scope, arg)}}}, nil
+		return work{name: arg, description: description, candidates: []candidate{newCandidate("request", endpoint.ID(s.scope, arg))}}, nil
 	case s.consumer != "":
 		identity := idem.IDAt(arg, s.queue)
 		description := fmt.Sprintf("the message %q of the queue %q and the consumer %q", arg, s.queue, s.consumer)
 		return work{name: arg, description: description, candidates: []candidate{
-			{"inbox", idemstore.MessageID(s.consumer, identity)},
-			{"guard", idemstore.GuardID(s.consumer, identity)},
+			newCandidate("inbox", idemstore.MessageID(s.consumer, identity), idemstore.OrderedMessageID(s.consumer, identity)),
+			newCandidate("guard", idemstore.GuardID(s.consumer, identity)),
 		}}, nil
 	}
 	return work{}, errors.New("--consumer or --endpoint is empty")
@@ -129,16 +134,33 @@ func lookUp(ctx context.Context, store idemstore.Store, works []work) (claims []
 
 func (w work) claims(ctx context.Context, store idemstore.Store) (rows []claimRow, _ error) {
 	for _, c := range w.candidates {
-		rec, found, err := store.Lookup(ctx, c.id)
+		records, absent, err := readRows(ctx, store, c.keys)
 		if err != nil {
 			return nil, err
 		}
-		if found {
-			rows = append(rows, newClaimRow(w.name, c.kind, rec))
+		for _, rec := range records {
+			row := newClaimRow(w.name, c.kind, rec)
+			row.ProviderKey, row.absent = c.keys[0].Key(), absent
+			rows = append(rows, row)
 		}
 	}
 	if len(rows) == 0 && w.withoutCR != nil {
 		return w.withoutCR.claims(ctx, store)
 	}
 	return rows, nil
+}
+
+// readRows returns the records under the keys, and the keys that have none.
+func readRows(ctx context.Context, store idemstore.Store, keys []idemstore.ID) (records []idemstore.Record, absent []idemstore.ID, _ error) {
+	for _, key := range keys {
+		switch rec, found, err := store.Lookup(ctx, key); {
+		case err != nil:
+			return nil, nil, err
+		case found:
+			records = append(records, rec)
+		default:
+			absent = append(absent, key)
+		}
+	}
+	return records, absent, nil
 }

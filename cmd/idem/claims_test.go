@@ -1,9 +1,12 @@
 package main
 
 import (
+	"context"
 	"encoding/hex"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -13,6 +16,8 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/idemtest"
 )
 
 func messageClaim(id string) idemstore.Claim {
@@ -61,6 +66,52 @@ func TestClaimsShow(t *testing.T) {
 		require.Contains(t, out.stderr, `"typo" of the queue "orders" and the consumer "billing"`)
 		requireHarmless(t, out.stdout+sh.run(t, 0, ofBilling("show", hostile, "--json")...).stdout)
 	})
+}
+
+// order is a message of the queue "orders".
+type order struct{ *idem.AutoAck[string] }
+
+func (o order) Identity() (idem.Identity, error) { return idem.IDAt(o.Msg(), "orders"), nil }
+
+// deliver has an inbox handle a message as new, and returns the key for the provider.
+func (d *database) deliver(t *testing.T, layout idemstore.ClaimLayout, id string) (key string) {
+	store := sqlstore.New(d.db, dialects[d.kind], sqlstore.WithSchema(d.schema), sqlstore.WithClaimLayout(layout),
+		sqlstore.WithLogger(slog.New(slog.DiscardHandler)))
+	handle := idemstore.Inbox(store.InSQLTx(nil), "billing", func(ctx context.Context, _ order) error {
+		key = idemstore.IDFrom(ctx)
+		return nil
+	})
+	require.NoError(t, handle(t.Context(), order{idemtest.NewDelivery(id, id)}))
+	return key
+}
+
+func TestAMessageIsFoundInEachLayout(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, d *database) {
+		d.migrated(t)
+		for layout, rows := range map[idemstore.ClaimLayout]int{idemstore.HashedClaims: 1, idemstore.HashedAndOrderedClaims: 2, idemstore.OrderedClaims: 1} {
+			id := "layout-" + strconv.Itoa(int(layout))
+			key := d.deliver(t, layout, id)
+			require.Equal(t, slices.Repeat([]string{key}, rows), field(d.json(t, 0, ofBilling("show", id)...), "provider_key"), id)
+			require.Contains(t, d.run(t, exitFailed, ofBilling("complete", id, "--yes")...).stderr, "handled already")
+
+			require.Equal(t, []object{{"forgot": float64(rows)}}, d.json(t, 0, ofBilling("forget", id, id, "--yes")...))
+			d.deliver(t, idemstore.HashedAndOrderedClaims, id) // it fails if either row is left
+		}
+	})
+}
+
+func TestForgetFailsIfTheOtherRowAppearsDuringTheQuestion(t *testing.T) {
+	t.Parallel()
+	d := newSQLite(t).migrated(t)
+	d.deliver(t, idemstore.HashedClaims, "m")
+	term := d.onTerminal(t, ofBilling("forget", "m")...)
+	require.True(t, term.awaitQuestion())
+	d.deliver(t, idemstore.OrderedClaims, "m")
+
+	screen, code := term.answer("y\n")
+	require.Equal(t, exitFailed, code, screen)
+	require.Contains(t, screen, "has changed since it was shown")
+	require.Equal(t, "handled", stateOf(t, d.store, messageClaim("m")))
 }
 
 func TestArgumentsFromAFileWithCRLF(t *testing.T) {
