@@ -40,7 +40,7 @@ var backends = map[string]func(*testing.T) *backend{
 // backend is a store with its driver and server.
 type backend struct {
 	addr    string
-	connect func(t *testing.T, addr string, timeout time.Duration) *client
+	connect func(t *testing.T, addr string, timeout time.Duration, layout idemstore.ClaimLayout) *client
 
 	// These reach the server without faults. They are nil for Redis.
 	admin  *sql.DB
@@ -76,11 +76,11 @@ func openPostgres(t *testing.T, driver string) *backend {
 	}
 	b := &backend{addr: server.Host, admin: openDB(t, "pgx", dsn(server.Host))}
 	b.migrate(t, sqlstore.PostgreSQL)
-	b.connect = func(t *testing.T, addr string, timeout time.Duration) *client {
+	b.connect = func(t *testing.T, addr string, timeout time.Duration, layout idemstore.ClaimLayout) *client {
 		if driver == "" {
-			return newPgxClient(t, dsn(addr), schema, timeout)
+			return newPgxClient(t, dsn(addr), schema, timeout, layout)
 		}
-		return newSQLClient(openDB(t, driver, dsn(addr)), sqlstore.PostgreSQL, timeout)
+		return newSQLClient(openDB(t, driver, dsn(addr)), sqlstore.PostgreSQL, timeout, layout)
 	}
 	return b
 }
@@ -110,10 +110,10 @@ func openMySQL(t *testing.T) *backend {
 	require.NoError(t, err)
 	b := &backend{addr: config.Addr, admin: openDB(t, "mysql", dsn)}
 	b.migrate(t, sqlstore.MySQL)
-	b.connect = func(t *testing.T, addr string, timeout time.Duration) *client {
+	b.connect = func(t *testing.T, addr string, timeout time.Duration, layout idemstore.ClaimLayout) *client {
 		proxied := config.Clone()
 		proxied.Addr = addr
-		return newSQLClient(openDB(t, "mysql", proxied.FormatDSN()), sqlstore.MySQL, timeout)
+		return newSQLClient(openDB(t, "mysql", proxied.FormatDSN()), sqlstore.MySQL, timeout, layout)
 	}
 	return b
 }
@@ -123,7 +123,7 @@ func openRedis(t *testing.T) *backend {
 	require.NoError(t, err)
 	options.DialTimeout, options.ReadTimeout = testkit.Patience, testkit.Patience // each call has a deadline
 	b := &backend{addr: options.Addr}
-	b.connect = func(_ *testing.T, addr string, _ time.Duration) *client {
+	b.connect = func(_ *testing.T, addr string, _ time.Duration, _ idemstore.ClaimLayout) *client {
 		proxied := *options
 		proxied.Addr, proxied.ContextTimeoutEnabled = addr, true
 		rdb := redis.NewClient(&proxied)
@@ -144,10 +144,10 @@ func (b *backend) migrate(t *testing.T, dialect sqlstore.Dialect) {
 	mustExec(t, b.admin, "CREATE TABLE payments (id varchar(32))")
 }
 
-func newPgxClient(t *testing.T, dsn, schema string, timeout time.Duration) *client {
+func newPgxClient(t *testing.T, dsn, schema string, timeout time.Duration, layout idemstore.ClaimLayout) *client {
 	pool, err := pgxpool.New(t.Context(), dsn)
 	require.NoError(t, err)
-	store := pgstore.New(pool, pgstore.WithSchema(schema), pgstore.WithCallTimeout(timeout), pgstore.WithLogger(quiet))
+	store := pgstore.New(pool, pgstore.WithSchema(schema), pgstore.WithCallTimeout(timeout), pgstore.WithClaimLayout(layout), pgstore.WithLogger(quiet))
 	return &client{
 		store: store,
 		close: pool.Close,
@@ -164,8 +164,8 @@ func newPgxClient(t *testing.T, dsn, schema string, timeout time.Duration) *clie
 	}
 }
 
-func newSQLClient(db *sql.DB, dialect sqlstore.Dialect, timeout time.Duration) *client {
-	store := sqlstore.New(db, dialect, sqlstore.WithCallTimeout(timeout), sqlstore.WithLogger(quiet))
+func newSQLClient(db *sql.DB, dialect sqlstore.Dialect, timeout time.Duration, layout idemstore.ClaimLayout) *client {
+	store := sqlstore.New(db, dialect, sqlstore.WithCallTimeout(timeout), sqlstore.WithClaimLayout(layout), sqlstore.WithLogger(quiet))
 	return &client{
 		store: store,
 		close: func() { _ = db.Close() },

@@ -22,6 +22,7 @@ import (
 type scenario struct {
 	name     string
 	needsSQL bool
+	layout   idemstore.ClaimLayout
 	faults   []testproxy.Fault
 	run      func(*trial, context.Context) error
 }
@@ -32,16 +33,20 @@ var (
 )
 
 var scenarios = []scenario{
-	{"inbox", true, allFaults, inbox{}.scenario()},
-	{"inbox with a timeout", true, append(lostResponses, testproxy.SilenceRequest), inbox{hasTimeout: true}.scenario()},
-	{"inbox with its own error", true, lostResponses, inbox{hidesError: true}.scenario()},
-	{"batch", true, allFaults, (*trial).batch},
-	{"once", true, allFaults, (*trial).onceInTx},
-	{"once under ClaimFirst", false, allFaults, (*trial).onceUnderClaimFirst},
-	{"endpoint", true, allFaults, (*trial).endpoint},
-	{"guard", false, allFaults, (*trial).guard},
-	{"relay", true, allFaults, (*trial).relay},
-	{"do", true, allFaults, (*trial).do},
+	{"inbox", true, idemstore.HashedClaims, allFaults, inbox{}.scenario()},
+	{"inbox with a timeout", true, idemstore.HashedClaims, append(lostResponses, testproxy.SilenceRequest), inbox{hasTimeout: true}.scenario()},
+	{"inbox with its own error", true, idemstore.HashedClaims, lostResponses, inbox{hidesError: true}.scenario()},
+	{"batch", true, idemstore.HashedClaims, allFaults, (*trial).batch},
+	{"once", true, idemstore.HashedClaims, allFaults, (*trial).onceInTx},
+	{"once under ClaimFirst", false, idemstore.HashedClaims, allFaults, (*trial).onceUnderClaimFirst},
+	{"endpoint", true, idemstore.HashedClaims, allFaults, (*trial).endpoint},
+	{"guard", false, idemstore.HashedClaims, allFaults, (*trial).guard},
+	{"relay", true, idemstore.HashedClaims, allFaults, (*trial).relay},
+	{"do", true, idemstore.HashedClaims, allFaults, (*trial).do},
+	{"inbox with ordered claims", true, idemstore.OrderedClaims, allFaults, inbox{}.scenario()},
+	{"batch with ordered claims", true, idemstore.OrderedClaims, allFaults, (*trial).batch},
+	{"inbox with both rows", true, idemstore.HashedAndOrderedClaims, allFaults, inbox{}.scenario()},
+	{"batch with both rows", true, idemstore.HashedAndOrderedClaims, allFaults, (*trial).batch},
 }
 
 // inbox is a consumer that pays and enqueues an event.

@@ -129,7 +129,7 @@ func (b *backend) tryWithFault(t *testing.T, s scenario, n int, fault testproxy.
 
 // try runs a scenario on a new pool, so that connecting is part of it.
 func (b *backend) try(t *testing.T, s scenario, proxy *testproxy.Proxy, timeout time.Duration) error {
-	c := &trial{client: b.connect(t, proxy.Addr(), timeout), backend: b, proxy: proxy, timeout: timeout, key: rand.Text()}
+	c := &trial{client: b.connect(t, proxy.Addr(), timeout, s.layout), backend: b, proxy: proxy, timeout: timeout, key: rand.Text()}
 	defer c.close()
 	defer proxy.Refuse() // ends abandoned calls, which close would wait for
 	ctx, cancel := context.WithCancel(t.Context())
