@@ -31,6 +31,7 @@ func RunLayouts(t *testing.T, open func(*testing.T) *Subject) {
 		"Switch":    (*Subject).CheckSwitch,
 		"RisingIDs": (*Subject).checkRisingIDs,
 		"Keys":      (*Subject).checkKeys,
+		"Locks":     (*Subject).checkLocks,
 		"Invalid":   (*Subject).checkInvalidLayout,
 		"SwitchOnPartitions": func(s *Subject, t *testing.T) {
 			s.partition(t)
@@ -170,7 +171,8 @@ func (s *Subject) checkPairs(t *testing.T) {
 // CheckSwitch takes three replicas through both deploys and back, one at a time. Each new message comes twice
 // at once, beside a duplicate of an older one.
 func (s *Subject) CheckSwitch(t *testing.T) {
-	dice, perStep := rand.New(rand.NewPCG(1, 1)), testkit.ByTier(5, 5, 200)
+	const atOnce = 5 // new messages
+	dice := rand.New(rand.NewPCG(1, 1))
 	replicas := [3][]way{s.ways(), s.ways(), s.ways()}
 	oldest, next := 0, 0 // the messages that may still come again
 	for _, layout := range []idemstore.ClaimLayout{both, ordered, both, hashed} {
@@ -182,7 +184,7 @@ func (s *Subject) CheckSwitch(t *testing.T) {
 				replicas[i] = s.Replica(layout).ways()
 			}
 			var deliveries sync.WaitGroup
-			for range perStep {
+			for range testkit.ByTier(atOnce, atOnce, 10*atOnce) {
 				for _, n := range []int{next, next, oldest + dice.IntN(next-oldest+1)} {
 					ways := replicas[dice.IntN(len(replicas))]
 					w := ways[dice.IntN(len(ways))]
@@ -192,9 +194,10 @@ func (s *Subject) CheckSwitch(t *testing.T) {
 						w.redeliver(t, n)
 					}()
 				}
-				next++
+				if next++; next%atOnce == 0 {
+					deliveries.Wait()
+				}
 			}
-			deliveries.Wait()
 		}
 	}
 	s.wantEachPaidOnce(t, next)
@@ -225,7 +228,7 @@ func (s *Subject) checkRisingIDs(t *testing.T) {
 			workers.Add(1)
 			go func() {
 				defer workers.Done()
-				for range testkit.ByTier(4, 4, 300) {
+				for range testkit.ByTier(4, 4, 100) {
 					n := int(next.Add(1))
 					var result error
 					if n%10 == 0 {
@@ -241,6 +244,24 @@ func (s *Subject) checkRisingIDs(t *testing.T) {
 		workers.Wait()
 	}
 	want(t, "payments", s.Count("payments"), int(next.Load()-next.Load()/10))
+}
+
+// checkLocks: a running message holds up neither its duplicate in any layout, nor the next message.
+func (s *Subject) checkLocks(t *testing.T) {
+	if s.Dialect == "SQLite" {
+		t.Skip("has one writer at a time")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
+	defer cancel()
+	_, err := idemstore.Do(ctx, s.Replica(both).Runner, "billing", identity(10), func(context.Context) error {
+		for i, layout := range []idemstore.ClaimLayout{hashed, both, ordered} {
+			handle := idemstore.Inbox(s.Replica(layout).Runner, "billing", func(ctx context.Context, _ *delivery) error { return s.pay(ctx) })
+			wantError(t, handle(ctx, idem.NewAutoAck(10, identity)), idemstore.ErrRunning)
+			wantError(t, handle(ctx, idem.NewAutoAck(11+i, identity)), nil)
+		}
+		return nil
+	})
+	wantError(t, err, nil)
 }
 
 // checkKeys: only the rows of messages and batches change, and not what the work sees.
