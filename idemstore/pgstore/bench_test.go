@@ -84,9 +84,24 @@ func BenchmarkPayment(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// BenchmarkDo compares the time of Do with that of Inbox. They take turns, one message each.
+// BenchmarkDo compares the time of Do with that of Inbox.
 func BenchmarkDo(b *testing.B) {
-	ways := inboxAndDo(newApp(b, pgtest.Param("synchronous_commit", "off")))
+	compareTimes(b, [2]string{"inbox", "do"}, inboxAndDo(newApp(b, pgtest.Param("synchronous_commit", "off"))))
+}
+
+// BenchmarkOrdered compares the time of Inbox under OrderedClaims with the default's, each in a small table.
+func BenchmarkOrdered(b *testing.B) {
+	var ways [2]func(context.Context, string) error
+	for i, layout := range []idemstore.ClaimLayout{idemstore.HashedClaims, idemstore.OrderedClaims} {
+		a := newApp(b, pgtest.Param("synchronous_commit", "off"))
+		WithClaimLayout(layout)(a.Store)
+		ways[i] = inboxAndDo(a)[0]
+	}
+	compareTimes(b, [2]string{"hashed", "ordered"}, ways)
+}
+
+// compareTimes has two ways take turns, one message each.
+func compareTimes(b *testing.B, names [2]string, ways [2]func(ctx context.Context, id string) error) {
 	var took [2]time.Duration
 	n := 0
 	for b.Loop() {
@@ -97,8 +112,9 @@ func BenchmarkDo(b *testing.B) {
 			took[way] += time.Since(began)
 		}
 	}
-	b.ReportMetric(float64(took[0].Microseconds())/float64(n), "µs/inbox")
-	b.ReportMetric(float64(took[1].Microseconds())/float64(n), "µs/do")
+	for i, name := range names {
+		b.ReportMetric(float64(took[i].Microseconds())/float64(n), "µs/"+name)
+	}
 	b.ReportMetric(float64(took[1])/float64(took[0]), "ratio")
 	b.ReportMetric(0, "ns/op")
 }

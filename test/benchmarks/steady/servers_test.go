@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"os/user"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -34,6 +35,8 @@ type server struct {
 	admin *sql.DB // has one connection
 	dialect
 
+	layout   idemstore.ClaimLayout // of the next store
+	nextID   func() (idem.Identity, error)
 	store    idemstore.Store
 	runner   idemstore.Runner
 	outbox   idemoutbox.Store
@@ -52,16 +55,23 @@ type dialect struct {
 
 	load       string // fills the empty table with %d claims that don't expire
 	add        string // adds %d claims under new ids, which expire %d + n × %d microseconds from now
+	addKeys    string // adds claims that expire in %d microseconds, under the hexadecimal keys of the JSON array %s
 	addDead    string // adds %d expired claims, to be deleted
 	expired    string // a condition
 	checkpoint string // after which a change logs its whole page, if the server does that
+	statistics string // tells the planner what the table holds
 	analyze    string // comes before size
 	size       string // selects the bytes of all tables and indexes
 	counters   string // selects the pages touched, the pages read, and the bytes of WAL so far
 }
 
-// withoutIDs are enough messages to start a purge, and write nothing.
-var withoutIDs = make([]idem.Identity, 100)
+// startsPurge returns enough messages to start a purge. In a transaction that has ended, they write nothing.
+func startsPurge() (ids []idem.Identity) {
+	for n := range 100 {
+		ids = append(ids, idem.ID(strconv.Itoa(n)))
+	}
+	return ids
+}
 
 func startPostgres(t testing.TB) *server {
 	dir, port := dataDir(t), testkit.FreePort(t)
@@ -73,10 +83,13 @@ func startPostgres(t testing.TB) *server {
 			ALTER TABLE idem_claims ADD PRIMARY KEY (id) WITH (fillfactor = 70); -- as random inserts leave it
 			ANALYZE`,
 		add: table + `now() + (%[2]d + n::bigint * %[3]d) * interval '1 microsecond' FROM generate_series(1, %[1]d) n`,
+		addKeys: `INSERT INTO idem_claims SELECT decode(id, 'hex'), '', '', true, NULL, now() + (%d + n) * interval '1 microsecond'
+			FROM json_array_elements_text('%s') WITH ORDINALITY AS j (id, n)`,
 		addDead: `INSERT INTO idem_claims SELECT '\x0000'::bytea || uuid_send(md5(now()::text)::uuid) || int8send(n), '', '', true, NULL,
 			now() - interval '1 hour' + n * interval '1 ms' FROM generate_series(1, %d) n`,
 		expired:    "expires_at <= now()",
 		checkpoint: "CHECKPOINT",
+		statistics: "ANALYZE idem_claims",
 		analyze:    "SELECT",
 		size:       "SELECT sum(pg_total_relation_size(relid)) FROM pg_stat_user_tables",
 		counters: `SELECT sum(heap_blks_hit + heap_blks_read + idx_blks_hit + idx_blks_read), sum(heap_blks_read + idx_blks_read),
@@ -94,14 +107,17 @@ func startPostgres(t testing.TB) *server {
 	require.NoError(t, outbox.Migrate(t.Context()))
 	s.outbox, s.enqueuer = outbox, outbox.Enqueuer(pool)
 	s.open = func() {
-		store = pgstore.New(pool)
+		store = pgstore.New(pool, pgstore.WithClaimLayout(s.layout))
 		s.store, s.runner = store, store.InTx(pgx.TxOptions{})
 	}
+	ended, err := pool.Begin(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, ended.Rollback(t.Context()))
 	s.purge = func() {
 		before := pool.Stat().AcquireCount()
 		testkit.Eventually(t, "a purge begins", func() bool {
-			_, err := store.FirstBatch(t.Context(), nil, "billing", withoutIDs)
-			require.NoError(t, err)
+			_, err := store.FirstBatch(t.Context(), ended, "billing", startsPurge())
+			require.ErrorIs(t, err, pgx.ErrTxClosed)
 			return pool.Stat().AcquireCount() > before
 		})
 		testkit.Eventually(t, "the purge ends", func() bool { return pool.Stat().AcquiredConns() == 0 })
@@ -153,10 +169,13 @@ func startInnoDB(t testing.TB, program, installer, installFlag string) *server {
 			CREATE INDEX idem_claims_expires_at ON idem_claims (expires_at); ANALYZE TABLE idem_claims`,
 		add: `INSERT INTO idem_claims SELECT UNHEX(SHA2(CONCAT(NOW(6), n), 256)), '', '', true, NULL,
 			UTC_TIMESTAMP(6) + INTERVAL (%[2]d + n * %[3]d) MICROSECOND` + numbers,
+		addKeys: `INSERT INTO idem_claims SELECT UNHEX(id), '', '', true, NULL, UTC_TIMESTAMP(6) + INTERVAL (%d + CAST(n AS SIGNED)) MICROSECOND
+			FROM JSON_TABLE('%s', '$[*]' COLUMNS (n FOR ORDINALITY, id CHAR(64) PATH '$')) j`,
 		addDead: `INSERT INTO idem_claims SELECT UNHEX(CONCAT('0000', LEFT(SHA2(NOW(6), 256), 44), LPAD(HEX(n), 16, '0'))), '', '', true, NULL,
 			UTC_TIMESTAMP(6) - INTERVAL 1 HOUR + INTERVAL n * 1000 MICROSECOND` + numbers,
 		expired:    "expires_at <= UTC_TIMESTAMP(6)",
 		checkpoint: "DO 0",
+		statistics: "ANALYZE TABLE idem_claims",
 		analyze:    "ANALYZE TABLE idem_claims",
 		size:       "SELECT SUM(stat_value) * @@innodb_page_size FROM mysql.innodb_index_stats WHERE database_name = 'idem' AND stat_name = 'n_leaf_pages'",
 		counters: `SELECT ` + status + `('Innodb_buffer_pool_read_requests')), ` + status + `('Innodb_buffer_pool_reads')), ` +
@@ -174,15 +193,16 @@ func startInnoDB(t testing.TB, program, installer, installFlag string) *server {
 	require.NoError(t, outbox.Migrate(t.Context()))
 	s.outbox, s.enqueuer = outbox, outbox.Enqueuer(db)
 	s.open = func() {
-		store = sqlstore.New(db, sqlstore.MySQL)
+		store = sqlstore.New(db, sqlstore.MySQL, sqlstore.WithClaimLayout(s.layout))
 		s.store, s.runner = store, store.InSQLTx(nil)
 	}
 	commits := func() (n int) {
 		require.NoError(t, s.admin.QueryRow("SHOW GLOBAL STATUS LIKE 'Com_commit'").Scan(new(string), &n))
 		return n
 	}
-	tx, err := s.connect(1).BeginTx(t.Context(), nil)
+	ended, err := db.BeginTx(t.Context(), nil)
 	require.NoError(t, err)
+	require.NoError(t, ended.Rollback())
 	s.purge = func() {
 		before := commits()
 		testkit.Eventually(t, "a purge ends", func() bool {
@@ -192,8 +212,8 @@ func startInnoDB(t testing.TB, program, installer, installFlag string) *server {
 			if commits() > before {
 				return true
 			}
-			_, err := store.FirstBatch(t.Context(), tx, "billing", withoutIDs)
-			require.NoError(t, err)
+			_, err := store.FirstBatch(t.Context(), ended, "billing", startsPurge())
+			require.ErrorIs(t, err, sql.ErrTxDone)
 			return false
 		})
 	}
@@ -229,7 +249,7 @@ func start(t testing.TB, cmd *exec.Cmd, stop os.Signal, d dialect) *server {
 			t.Log(log.String())
 		}
 	})
-	s := &server{t: t, dialect: d}
+	s := &server{t: t, dialect: d, nextID: randomID}
 	s.admin = s.connect(1)
 	testkit.Eventually(t, "the server responds", func() bool { return s.admin.Ping() == nil })
 	return s

@@ -85,11 +85,23 @@ func (s *server) report(b *testing.B, claims, messages int) {
 	}
 	report("outbox", s.measure(messages, func() { s.relay(messages) }))
 	if s.driver == "pgx" {
-		for name, id := range map[string]string{"random": "gen_random_uuid()", "ordered": "lpad(to_hex(nextval('ids')), 32, '0')::uuid"} {
+		for name, id := range map[string]string{"random": "gen_random_uuid()", "ordered": "lpad(to_hex(n), 32, '0')::uuid"} {
 			bytes, cost := s.byHand(id, claims, messages)
 			b.ReportMetric(bytes, name+"-bytes")
 			report(name, cost)
 		}
+	}
+
+	ordered := func(name string, id func(int64) (idem.Identity, error)) {
+		for _, workload := range []string{"inbox", "batch"} {
+			bytes, cost := s.ordered(id, workloads[workload], claims, messages)
+			b.ReportMetric(bytes, workload+"-"+name+"-bytes")
+			report(workload+"-"+name, cost)
+		}
+	}
+	ordered("UUIDv7", uuidV7)
+	if s.driver == "pgx" {
+		ordered("Kafka", kafkaID)
 	}
 
 	s.fill(claims / 10)
@@ -154,10 +166,14 @@ func (s *server) bytesOf(write func(int), n int) float64 {
 	return (size() - before) / float64(n)
 }
 
-// steady returns the cost of a message while as many claims expire. A slow machine only makes the
-// messages late.
+// steady returns the cost of a message while as many claims expire.
 func (s *server) steady(write func(int), n int) cost {
 	s.exec(fmt.Sprintf(s.add, n, 0, spacing.Microseconds()))
+	return s.paced(write, n)
+}
+
+// paced returns the cost of one of n messages. A slow machine only makes the messages late.
+func (s *server) paced(write func(int), n int) cost {
 	return s.measure(n, func() {
 		began := time.Now()
 		for sent := 0; sent < n; sent += batchSize {
@@ -206,16 +222,22 @@ func (s *server) purgedToWritten(n int) float64 {
 	return (float64(backlog) - s.number("SELECT count(*) FROM idem_claims WHERE "+s.expired)) / float64(n)
 }
 
-// byHand measures the smallest table that could replace idem's, written in batches.
+// byHand measures the smallest table that could replace idem's, written and purged in batches. The nth
+// row has the time n.
 func (s *server) byHand(id string, rows, n int) (bytes float64, c cost) {
-	s.exec("CREATE TABLE handled (id uuid PRIMARY KEY, at timestamptz NOT NULL); CREATE INDEX ON handled USING brin (at); CREATE SEQUENCE ids")
-	defer s.exec("DROP TABLE handled; DROP SEQUENCE ids")
+	s.exec("CREATE TABLE handled (id uuid PRIMARY KEY, at timestamptz NOT NULL); CREATE INDEX ON handled USING brin (at)")
+	defer s.exec("DROP TABLE handled")
+	written := 0
 	write := func(n int) {
-		s.exec(fmt.Sprintf("INSERT INTO handled SELECT %s, now() FROM generate_series(1, %d) ON CONFLICT DO NOTHING", id, n))
+		s.exec(fmt.Sprintf("INSERT INTO handled SELECT %s, to_timestamp(n) FROM generate_series(%d, %d) n ON CONFLICT DO NOTHING", id, written+1, written+n))
+		written += n
 	}
-	return s.bytesOf(write, rows), s.measure(n, func() {
+	bytes = s.bytesOf(write, rows)
+	s.exec("SELECT brin_summarize_new_values('handled_at_idx'); ANALYZE handled")
+	return bytes, s.measure(n, func() {
 		for range n / batchSize {
 			write(batchSize)
+			s.exec(fmt.Sprintf("DELETE FROM handled WHERE at <= to_timestamp(%d)", written-rows))
 		}
 	})
 }
@@ -223,12 +245,14 @@ func (s *server) byHand(id string, rows, n int) (bytes float64, c cost) {
 // message is a delivery that only has an id.
 type message struct {
 	idem.Delivery
-	id string
+	id idem.Identity
 }
 
-func (m *message) Identity() (idem.Identity, error) { return idem.ID(m.id), nil }
+func (m *message) Identity() (idem.Identity, error) { return m.id, nil }
 func (*message) Settled() idem.Outcome              { return idem.Unsettled }
 func (*message) Lost() bool                         { return false }
+
+func randomID() (idem.Identity, error) { return idem.ID(rand.Text()), nil }
 
 // send has workers handle n new messages.
 func (s *server) send(n, workers int, handle func(context.Context, *message) error) {
@@ -236,7 +260,9 @@ func (s *server) send(n, workers int, handle func(context.Context, *message) err
 	for range workers {
 		group.Go(func() {
 			for range n / workers {
-				assert.NoError(s.t, handle(s.t.Context(), &message{id: rand.Text()}))
+				id, err := s.nextID()
+				assert.NoError(s.t, err)
+				assert.NoError(s.t, handle(s.t.Context(), &message{id: id}))
 			}
 		})
 	}
@@ -255,7 +281,7 @@ func (s *server) guard(n int) {
 	guard, err := idemstore.NewGuard(s.store, "billing", idemstore.FailClosed(), idemstore.WithCallTimeout(5*time.Second))
 	require.NoError(s.t, err)
 	s.send(n, 4, func(ctx context.Context, m *message) error {
-		_, err := idem.Do(ctx, guard, idem.ID(m.id), func(context.Context) error { return nil })
+		_, err := idem.Do(ctx, guard, m.id, func(context.Context) error { return nil })
 		return err
 	})
 	require.NoError(s.t, guard.Close(s.t.Context()))
@@ -268,7 +294,7 @@ func (s *server) relay(n int) {
 	stop := testkit.Start(s.t, relay.Run)
 	s.send(n, 4, func(ctx context.Context, m *message) error {
 		_, err := s.runner.Run(ctx, idemstore.Claim{}, time.Hour, func(ctx context.Context) ([]byte, error) {
-			return nil, s.enqueuer.Enqueue(ctx, idemoutbox.Message{Topic: "billed", Key: m.id, Body: make([]byte, 256)})
+			return nil, s.enqueuer.Enqueue(ctx, idemoutbox.Message{Topic: "billed", Key: m.id.ID, Body: make([]byte, 256)})
 		})
 		return err
 	})
