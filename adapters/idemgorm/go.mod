@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261227200213-d2e4c742ef8a
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261227140748-bfd252c2a243
+	github.com/idem-go/idem v0.0.0-20261228033411-1980a56d5207
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261227204842-d4e9a2fd637a
 	gorm.io/gorm v1.31.2
 )
 

@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261227200213-d2e4c742ef8a
+require github.com/idem-go/idem v0.0.0-20261228033411-1980a56d5207
