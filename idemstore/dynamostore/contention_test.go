@@ -306,14 +306,21 @@ func (a *app) testDeadlineInAPause(t *testing.T) {
 
 // From the work on, each request is throttled: the renewal, a result's parts, the commit, the release and the look-up.
 func (a *app) testThrottledToTheDeadline(t *testing.T) {
-	for _, size := range []int{0, 400 << 10} {
+	for i, work := range []struct {
+		size  int
+		takes time.Duration
+	}{
+		{0, 6 * time.Second},
+		{400 << 10, 6 * time.Second},
+		{0, 4990 * time.Millisecond}, // the renewal is due in the commit's first pause
+	} {
 		a.hook.Store(nil)
 		ctx, cancel := context.WithTimeout(t.Context(), 9*time.Second)
 		began := time.Now()
-		_, err := a.InTx().Run(ctx, claimOf(fmt.Sprint(size)), time.Hour, func(context.Context) ([]byte, error) {
+		_, err := a.InTx().Run(ctx, claimOf(fmt.Sprint(i)), time.Hour, func(context.Context) ([]byte, error) {
 			a.setHook(func(string, string, func() mototest.Response) mototest.Response { return overloaded })
-			time.Sleep(6 * time.Second)
-			return make([]byte, size), nil
+			time.Sleep(work.takes)
+			return make([]byte, work.size), nil
 		})
 		cancel()
 		assert.True(t, idem.IsTransient(err), err)

@@ -245,6 +245,8 @@ func (t *transaction) commit(ctx context.Context, result []byte, items []types.T
 // and under Lambda each failure uses up a delivery.
 func (t *transaction) send(ctx context.Context, items []types.TransactWriteItem, writes int) error {
 	request := &dynamodb.TransactWriteItemsInput{TransactItems: items}
+	untilDeadline, stop := withOnlyDeadline(ctx)
+	defer stop()
 	for began, conflicts, throttles := time.Now(), 0, 0; ; {
 		limited, cancel := detach(ctx)
 		_, err := t.store.client.TransactWriteItems(limited, request, retriesOf(limited))
@@ -263,7 +265,7 @@ func (t *transaction) send(ctx context.Context, items []types.TransactWriteItem,
 			return nil
 		case isThrottled(err), hasReason(err, len(items), "ThrottlingError", "ProvisionedThroughputExceeded"):
 			if throttles++; throttles <= 2 { // these pauses are short, and may save the work of a caller that has hung up
-				pauseCtx = context.WithoutCancel(ctx)
+				pauseCtx = untilDeadline
 			}
 			pause, repeat = throttlePause(throttles), !isWorksFault(err, writes)
 		case hasReason(err, len(items), "TransactionConflict"):
@@ -346,6 +348,14 @@ func (t *transaction) release(ctx context.Context) error {
 		logging.Log(ctx, nil, slog.LevelWarn, "dynamostore: a claim can't be released, so its work waits for the lease", "lease", lease, "error", err)
 	}
 	return err
+}
+
+// withOnlyDeadline returns a context that ends at the deadline of ctx, but isn't canceled with it.
+func withOnlyDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
+	if deadline, ok := ctx.Deadline(); ok {
+		return context.WithDeadline(context.WithoutCancel(ctx), deadline)
+	}
+	return context.WithoutCancel(ctx), func() {}
 }
 
 // limit bounds a call, and repeats its throttled requests.
