@@ -51,7 +51,7 @@ func (s *Store) Release(ctx context.Context, c idemstore.Claim) error {
 }
 
 // Forget removes a claim, running or done, and reports whether there was one. It doesn't
-// see the claim of a transaction that is under way.
+// see the claim of a transaction that is under way. A message may have two claims: see [idemstore.MessageID].
 func (s *Store) Forget(ctx context.Context, id idemstore.ID) (bool, error) {
 	return s.execStandalone(ctx, "forget", s.sql.forget, values{"id": id[:]})
 }
