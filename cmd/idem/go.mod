@@ -10,13 +10,13 @@ require (
 	github.com/aws/aws-sdk-go-v2/service/sqs v1.53.0
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/idem-go/idem v0.0.0-20261228033411-1980a56d5207
-	github.com/idem-go/idem/adapters/idemamqp v0.0.0-20261227200302-31bc04e2c495
-	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261227201428-e2b905101ca0
-	github.com/idem-go/idem/adapters/idemnats v0.0.0-20261227200302-31bc04e2c495
-	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261227200302-31bc04e2c495
-	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261227200302-31bc04e2c495
-	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261227200302-31bc04e2c495
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261227204842-d4e9a2fd637a
+	github.com/idem-go/idem/adapters/idemamqp v0.0.0-20261228033436-4bc203bc0bb4
+	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261228033436-4bc203bc0bb4
+	github.com/idem-go/idem/adapters/idemnats v0.0.0-20261228033436-4bc203bc0bb4
+	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261228033436-4bc203bc0bb4
+	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261228033436-4bc203bc0bb4
+	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261228033436-4bc203bc0bb4
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261228034727-3e088a658b24
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/mattn/go-isatty v0.0.24
 	github.com/nats-io/nats.go v1.55.0
