@@ -238,15 +238,16 @@ func (a *attempt) resolveFailure(ctx context.Context, cause error) (*idemstore.R
 	return failure.Resolve(ctx)
 }
 
-// lookup returns the first of the claim's rows that exists, or nil.
+// lookup returns the first of the claim's rows that exists, or nil. A row that was read counts, even if
+// the lookup's transaction has failed afterwards.
 func (a *attempt) lookup(ctx context.Context) (*idemstore.Record, error) {
 	for _, key := range a.rows {
 		switch rec, err := a.store.lookupIn(ctx, a.runner.aside, key); {
-		case err != nil:
-			return nil, err
 		case rec != nil:
 			rec.ID = a.claim.ID
-			return rec, nil
+			return rec, err
+		case err != nil:
+			return nil, err
 		}
 	}
 	return nil, nil
