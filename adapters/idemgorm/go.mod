@@ -4,7 +4,7 @@ go 1.24.0
 
 require (
 	github.com/idem-go/idem v0.0.0-20261228033411-1980a56d5207
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261228034727-3e088a658b24
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261228034820-3d8247cb4262
 	gorm.io/gorm v1.31.2
 )
 

@@ -16,7 +16,7 @@ require (
 	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261228033436-4bc203bc0bb4
 	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261228033436-4bc203bc0bb4
 	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261228033436-4bc203bc0bb4
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261228034727-3e088a658b24
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261228034820-3d8247cb4262
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/mattn/go-isatty v0.0.24
 	github.com/nats-io/nats.go v1.55.0
