@@ -319,7 +319,7 @@ func (a *app) testThrottledToTheDeadline(t *testing.T) {
 		began := time.Now()
 		_, err := a.InTx().Run(ctx, claimOf(fmt.Sprint(i)), time.Hour, func(context.Context) ([]byte, error) {
 			a.setHook(func(string, string, func() mototest.Response) mototest.Response { return overloaded })
-			time.Sleep(work.takes)
+			time.Sleep(work.takes) // the work, in simulated time
 			return make([]byte, work.size), nil
 		})
 		cancel()
