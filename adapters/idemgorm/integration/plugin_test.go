@@ -107,7 +107,7 @@ var poolCalls = map[string]func(context.Context, gorm.ConnPool, string) error{
 		return err
 	},
 	"query": func(ctx context.Context, pool gorm.ConnPool, query string) error {
-		rows, err := pool.QueryContext(ctx, query+" RETURNING note")
+		rows, err := pool.QueryContext(ctx, query)
 		if err != nil {
 			return err
 		}
@@ -116,7 +116,11 @@ var poolCalls = map[string]func(context.Context, gorm.ConnPool, string) error{
 		return rows.Err()
 	},
 	"row": func(ctx context.Context, pool gorm.ConnPool, query string) error {
-		return pool.QueryRowContext(ctx, query+" RETURNING note").Scan(new(string))
+		// MySQL has no RETURNING, so the insert gives no row.
+		if err := pool.QueryRowContext(ctx, query).Scan(); !errors.Is(err, sql.ErrNoRows) {
+			return err
+		}
+		return nil
 	},
 	"prepare": func(ctx context.Context, pool gorm.ConnPool, query string) error {
 		stmt, err := pool.PrepareContext(ctx, query)
