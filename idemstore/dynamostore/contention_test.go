@@ -22,6 +22,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/dynamostore"
+	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/mototest"
 	"github.com/idem-go/idem/internal/testkit"
 )
@@ -125,14 +126,19 @@ func (a *app) testThrottledTable(t *testing.T) {
 	assert.Equal(t, messages, a.payments())
 }
 
-// pacer counts the requests that the SDK's adaptive mode could hold back.
+// pacer counts requests and holds them back. It stands in for the SDK's adaptive mode, which spins in
+// simulated time, since its last wait rounds to zero.
 type pacer struct {
 	aws.NopRetryer
+	wait     time.Duration
 	requests int
 }
 
-func (p *pacer) GetAttemptToken(context.Context) (func(error) error, error) {
+func (p *pacer) GetAttemptToken(ctx context.Context) (func(error) error, error) {
 	p.requests++
+	if p.wait > 0 && !backoff.Sleep(ctx, p.wait) {
+		return nil, ctx.Err()
+	}
 	return p.GetInitialToken(), nil
 }
 
@@ -326,6 +332,12 @@ func (a *app) testThrottledToTheDeadline(t *testing.T) {
 		assert.True(t, idem.IsTransient(err), err)
 		assert.LessOrEqual(t, time.Since(began), 9*time.Second)
 	}
+}
+
+func (a *app) testPacedToTheDeadline(t *testing.T) {
+	client := dynamodb.New(a.client.Options(), func(o *dynamodb.Options) { o.Retryer = &pacer{wait: 2 * time.Second} })
+	a.Store = dynamostore.New(client, a.claims)
+	a.testThrottledToTheDeadline(t)
 }
 
 // The claim is written, though its response is an error, and the SDK's retry is throttled. So are the first commits.

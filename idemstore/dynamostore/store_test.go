@@ -82,6 +82,7 @@ func TestOnMoto(t *testing.T) {
 		"ThrottledRetries":       (*app).testThrottledRetries,
 		"ThrottledCheck":         (*app).testThrottledCheck,
 		"ThrottledToTheDeadline": (*app).testThrottledToTheDeadline,
+		"PacedToTheDeadline":     (*app).testPacedToTheDeadline,
 		"OneAccount":             (*app).testOneAccount,
 		"ClaimIsRenewed":         (*app).testClaimIsRenewed,
 		"CopyOfALostRace":        (*app).testCopyOfALostRace,
