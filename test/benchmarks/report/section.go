@@ -26,6 +26,7 @@ type section struct {
 
 func (s *section) parse(name string) (*template.Template, error) {
 	return template.New(name+".tmpl").Funcs(template.FuncMap{
+		"short": func() bool { return s.short },
 		"run":   s.run,
 		"chart": s.draw,
 		"list":  func(items ...string) []string { return items },
