@@ -13,6 +13,8 @@ import (
 )
 
 // A resumed partition waits for the fetch of the idle ones, so its rate depends on how far it is read ahead.
+// Three fetches between two waits give 441 records a second, and two give 285. Now and then the workers are
+// scheduled late, and the partition pauses after two, so the bound lies between these rates.
 func TestOneBusyPartitionOfLargeRecordsIsReadFarEnoughAhead(t *testing.T) {
 	if !simulated {
 		t.Skip("asserts a rate: runs with -tags synctests")
@@ -37,6 +39,6 @@ func TestOneBusyPartitionOfLargeRecordsIsReadFarEnoughAhead(t *testing.T) {
 		}}
 		began := time.Now()
 		require.NoError(t, Run(ctx, c.opts(), r, 64, WithID(HeaderID("id"))))
-		assert.Greater(t, backlog/time.Since(began).Seconds(), 430.0, "records a second")
+		assert.Greater(t, backlog/time.Since(began).Seconds(), 320.0, "records a second")
 	})
 }
