@@ -57,7 +57,15 @@ func (o *Outbox) PoolUsage() (inUse, limit int) {
 //
 // It waits for a locked table for about a second at a time, so that the writers of other nodes go on
 // in between. It gives up at the deadline of ctx, or without one after three call timeouts or more.
-func (o *Outbox) Migrate(ctx context.Context) error { return o.table.Migrate(ctx) }
+//
+// On Citus it warns if work can commit without its messages.
+func (o *Outbox) Migrate(ctx context.Context) error {
+	if err := o.table.Migrate(ctx); err != nil {
+		return err
+	}
+	o.store.warnOfCitus(ctx, "idem_outbox")
+	return nil
+}
 
 // Enqueue writes msgs in tx, so they are published if and only if tx commits. After an error
 // that wraps [idemoutbox.ErrInvalid] nothing is written and tx can go on; after any other,

@@ -20,7 +20,8 @@ const Schema = sqlcommon.PostgresSchema
 //
 // It doesn't alter an existing table. It returns an error if that can't hold claims, and logs a
 // warning for a missing index or another column type. Without [WithSchema] it also warns if
-// sqlstore, which follows the search path, would use another table.
+// sqlstore, which follows the search path, would use another table. On Citus it warns if work can
+// commit without its claim.
 func (s *Store) Migrate(ctx context.Context) error {
 	if err := s.layout.Check("pgstore"); err != nil {
 		return err
@@ -29,6 +30,7 @@ func (s *Store) Migrate(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("pgstore: migrate %s: %w", s.table, err)
 	}
+	s.warnOfCitus(ctx, sqlcommon.Table)
 	return nil
 }
 

@@ -14,7 +14,8 @@ import (
 
 // Diagnose returns what is wrong with the claims table: its columns and indexes, the privileges of
 // the connection's user, a server that is read-only, and settings that lose claims or keep expired
-// ones. It changes no data. An error means that the database couldn't be examined.
+// ones. On Citus it finds a table that isn't local, or lacks the trigger for commits in two phases.
+// It changes no data. An error means that the database couldn't be examined.
 func (s *Store) Diagnose(ctx context.Context) ([]idemstore.Finding, error) {
 	return s.diagnose(ctx, s.diagnoseClaims, s.diagnoseSetup(claimsTable))
 }

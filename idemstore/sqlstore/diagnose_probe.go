@@ -29,6 +29,9 @@ var (
 // probe sends each kind of statement that the table needs, with a condition that no row meets. That
 // asks the server itself, which knows about roles, wildcards in grants and read-only settings.
 func (s *Store) probe(ctx context.Context, t probedTable, found *findings) error {
+	if managed := s.diagnoseCitus(ctx, t.name, found); managed {
+		return nil // Citus may refuse the statements, and that error would hide the finding
+	}
 	table, columns := s.qualify(t.name), strings.Join(t.columns, ", ")
 	nulls := strings.Join(slices.Repeat([]string{"NULL"}, len(t.columns)), ", ")
 	statements := []string{

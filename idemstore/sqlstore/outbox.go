@@ -80,10 +80,12 @@ func (o *Outbox) PoolUsage() (inUse, limit int) {
 // in between. It gives up at the deadline of ctx, or without one after three call timeouts or more.
 //
 // On PostgreSQL without [WithSchema], Enqueue then warns if a transaction has switched to another schema's tables.
+// On Citus, Migrate warns if work can commit without its messages.
 func (o *Outbox) Migrate(ctx context.Context) error {
 	if err := o.table.Migrate(ctx); err != nil {
 		return err
 	}
+	o.store.warnOfCitus(ctx, messagesTable.name)
 	return o.check.afterMigrate(ctx, o.store)
 }
 
