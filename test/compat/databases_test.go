@@ -32,6 +32,8 @@ type database struct {
 	migrate func(context.Context) error
 	first   func(idem.Identity) bool // commits a call of First
 
+	inLayout func(idemstore.ClaimLayout) database // another store on the same table
+
 	outbox       outbox
 	outboxSchema string
 	enqueue      func(idemoutbox.Message) // commits a call of Enqueue
@@ -87,12 +89,19 @@ func openPgstore(t *testing.T) database {
 	pool, err := pgxpool.New(context.Background(), dsn)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
-	store := pgstore.New(pool, pgstore.WithSchema(schema), pgstore.WithWindow(keep))
+	return newPgstore(t, openDB(t, "pgx", dsn), pool, schema)
+}
+
+func newPgstore(t *testing.T, db *sql.DB, pool *pgxpool.Pool, schema string, opts ...pgstore.Option) database {
+	store := pgstore.New(pool, append(opts, pgstore.WithSchema(schema), pgstore.WithWindow(keep))...)
 	outbox := store.Outbox("billing")
 	return database{
-		db: openDB(t, "pgx", dsn), schema: pgstore.Schema, literal: postgresLiteral,
+		db: db, schema: pgstore.Schema, literal: postgresLiteral,
 		store: store, inTx: store.InTx(pgx.TxOptions{}), migrate: store.Migrate,
 		outbox: outbox, outboxSchema: pgstore.OutboxSchema,
+		inLayout: func(l idemstore.ClaimLayout) database {
+			return newPgstore(t, db, pool, schema, pgstore.WithClaimLayout(l))
+		},
 		enqueue: func(m idemoutbox.Message) {
 			require.NoError(t, pgx.BeginFunc(t.Context(), pool, func(tx pgx.Tx) error { return outbox.Enqueue(t.Context(), tx, m) }))
 		},
@@ -121,8 +130,8 @@ func openSQLite(t *testing.T) database {
 	return openSQLStore(t, db, sqlstore.SQLite, sqliteLiteral)
 }
 
-func openSQLStore(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, literal string) database {
-	store := sqlstore.New(db, dialect, sqlstore.WithWindow(keep))
+func openSQLStore(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, literal string, opts ...sqlstore.Option) database {
+	store := sqlstore.New(db, dialect, append(opts, sqlstore.WithWindow(keep))...)
 	begin := func(ctx context.Context, work func(context.Context, sqlstore.Tx) error) error {
 		tx, err := db.BeginTx(ctx, nil)
 		if err != nil {
@@ -139,6 +148,9 @@ func openSQLStore(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, literal st
 		db: db, schema: dialect.Schema(), literal: literal,
 		store: store, inTx: store.InTx(begin), migrate: store.Migrate,
 		outbox: outbox, outboxSchema: dialect.OutboxSchema(),
+		inLayout: func(l idemstore.ClaimLayout) database {
+			return openSQLStore(t, db, dialect, literal, sqlstore.WithClaimLayout(l))
+		},
 		enqueue: func(m idemoutbox.Message) {
 			require.NoError(t, begin(t.Context(), func(ctx context.Context, tx sqlstore.Tx) error { return outbox.Enqueue(ctx, tx, m) }))
 		},

@@ -22,12 +22,12 @@ func TestOnceAndInboxInSQL(t *testing.T) {
 			d := open(t)
 			require.NoError(t, d.migrate(t.Context()))
 			callOnce(t, d.inTx, true)
-			require.True(t, inboxRuns(t, d.inTx))
+			require.True(t, inboxRuns(t, d.inTx, "m1"))
 			return d.dump(t)
 		}, func(t *testing.T, dump tableDump) {
 			d := open(t).load(t, dump)
 			callOnce(t, d.inTx, false)
-			require.False(t, inboxRuns(t, d.inTx))
+			require.False(t, inboxRuns(t, d.inTx, "m1"))
 			require.False(t, batchInboxRuns(t, d.inTx, "m1"))
 		})
 	})
@@ -55,7 +55,7 @@ func TestBatchInSQL(t *testing.T) {
 				require.True(t, found && rec.Done, "%x would be listed as unfinished", id)
 			}
 			require.False(t, batchInboxRuns(t, d.inTx, "m1"))
-			require.False(t, inboxRuns(t, d.inTx))
+			require.False(t, inboxRuns(t, d.inTx, "m1"))
 			require.True(t, batchInboxRuns(t, d.inTx, "m2"))
 		})
 	})
@@ -104,12 +104,12 @@ func once[T any](t *testing.T, runner idemstore.Runner, first bool, name string,
 	return err
 }
 
-func inboxRuns(t *testing.T, runner idemstore.Runner) (ran bool) {
+func inboxRuns(t *testing.T, runner idemstore.Runner, id string) (ran bool) {
 	handle := idemstore.Inbox(runner, "billing", func(context.Context, *idemamqp.Delivery) error {
 		ran = true
 		return nil
 	})
-	deliver(t, handle, "m1")
+	deliver(t, handle, id)
 	return ran
 }
 
