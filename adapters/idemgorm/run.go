@@ -20,10 +20,11 @@ type run struct {
 	pool  *pool
 
 	// These belong to the holder of the turn.
-	open     []*savepoint // the oldest first
-	snapshot snapshot
-	failed   error // the last statement's error that wasn't nil
-	undone   error // fails the run if the handler succeeds
+	open        []*savepoint // the oldest first
+	snapshot    snapshot
+	failed      error // the last statement's error that wasn't nil
+	undone      error // fails the run if the handler succeeds
+	rollbackErr error // of a savepoint's rollback, which GORM drops
 
 	mu       sync.Mutex // protects what follows
 	busy     bool
@@ -91,6 +92,8 @@ func (r *run) Enqueue(ctx context.Context, write func() error) error {
 // End implements [sqlrun.Checker].
 func (r *run) End(workErr error) error {
 	switch failure := r.finish(workErr == nil); {
+	case failure == nil && workErr != nil && r.rollbackErr != nil: // which may be why the handler has failed
+		return fmt.Errorf("%w, after: %w", workErr, r.rollbackErr)
 	case failure == nil || errors.Is(workErr, failure) && !idem.IsTransient(workErr):
 		return workErr
 	case workErr == nil:
@@ -117,5 +120,5 @@ func (r *run) finish(succeeded bool) error {
 	case len(r.open) > 0:
 		return errLeftOpen
 	}
-	return r.undone
+	return cmp.Or(r.rollbackErr, r.undone)
 }

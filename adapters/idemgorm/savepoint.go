@@ -117,6 +117,7 @@ func (c *nestedConn) StmtContext(ctx context.Context, stmt *sql.Stmt) *sql.Stmt 
 func (c *nestedConn) Commit() error {
 	return c.end(func(sp *savepoint) error {
 		if _, err := c.run.tx.ExecContext(sp.ctx, "RELEASE SAVEPOINT "+sp.name); err != nil {
+			c.run.failed = err
 			_ = c.run.rollBack(sp) // which fails the run if it fails
 			return err
 		}
@@ -149,7 +150,7 @@ func (r *run) rollBack(sp *savepoint) error {
 	for _, verb := range []string{"ROLLBACK TO SAVEPOINT ", "RELEASE SAVEPOINT "} {
 		if _, err := r.tx.ExecContext(ctx, verb+sp.name); err != nil {
 			// On MySQL a deadlock ends the whole transaction, and the inbox must see that conflict.
-			r.undone = cmp.Or(r.undone, fmt.Errorf("idemgorm: rolling back a nested transaction: %w", errors.Join(r.failed, err)))
+			r.rollbackErr = cmp.Or(r.rollbackErr, fmt.Errorf("idemgorm: rolling back a nested transaction: %w", errors.Join(r.failed, err)))
 			return err
 		}
 	}

@@ -34,11 +34,14 @@ func (r *inTx) runInside(ctx context.Context, outer *transaction, c idemstore.Cl
 	if errors.Is(err, idemstore.ErrRunning) {
 		ctx, cancel := context.WithTimeout(ctx, time.Duration(r.timeout))
 		defer cancel()
-		rec, found, _ := t.lookup(func(key idemstore.ID) (idemstore.Record, bool, error) {
+		rec, found, lookupErr := t.lookup(func(key idemstore.ID) (idemstore.Record, bool, error) {
 			return scanRecord(key, outer.managed.QueryRow(ctx, r.sql.lookup, key[:]))
 		})
 		if found {
 			return rec.Answer(c)
+		}
+		if lookupErr != nil { // which has aborted the transaction, so that waiting for the claim is useless
+			return nil, r.wrapError("look-up", lookupErr)
 		}
 	}
 	return nil, t.setup.AddTo(err)

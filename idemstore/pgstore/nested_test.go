@@ -130,3 +130,31 @@ func TestWarningsOfEventsThatMayBeLost(t *testing.T) {
 	})
 	assert.Len(t, log.Lines(warnUndone, "nested_test.go"), 1)
 }
+
+// failsLookups is a tracer that ends the context of each look-up of a claim.
+type failsLookups struct{ lookup string }
+
+func (f failsLookups) TraceQueryStart(ctx context.Context, _ *pgx.Conn, q pgx.TraceQueryStartData) context.Context {
+	if q.SQL != f.lookup {
+		return ctx
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	cancel()
+	return ctx
+}
+
+func (failsLookups) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+
+func TestFailedLookupOfAnInnerClaimIsReported(t *testing.T) {
+	a := newApp(t)
+	pool := pgtest.Pool(t, testkit.Postgres.URL(), func(cfg *pgxpool.Config) { cfg.ConnConfig.Tracer = failsLookups{a.Store.sql.lookup} })
+	runner := New(pool, WithSchema(a.schema)).InTx(pgx.TxOptions{})
+	inner := idemstore.Claim{ID: idemstore.NewID("inner")}
+	_, err := runner.Run(t.Context(), idemstore.Claim{}, long, func(ctx context.Context) (_ []byte, err error) {
+		for range 2 {
+			_, err = runner.Run(ctx, inner, long, func(context.Context) ([]byte, error) { return nil, nil })
+		}
+		return nil, err
+	})
+	assert.ErrorContains(t, err, "pgstore: look-up: ")
+}

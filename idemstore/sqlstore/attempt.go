@@ -50,21 +50,24 @@ func (a *attempt) run(ctx context.Context) (*idemstore.Record, error) {
 	return nil, nil
 }
 
-// runInTx claims, does the work, and writes its result. Begin may call it more than once.
-// Once the work has begun, nothing ends with ctx.
+// runInTx returns nil if t is to be committed. Begin may call it more than once. Once the work has
+// begun, nothing ends with ctx.
 func (a *attempt) runInTx(ctx context.Context, t *transaction) error {
 	a.readyToCommit = false
-	detached := context.WithoutCancel(ctx)
 	if err := a.checkTx(ctx, t); err != nil {
 		return err
 	}
-	if a.claims() && a.store.dialect.sessionLocks && a.claimBatch == nil { // a batch's own claim has no duplicates
-		lock, err := a.lock(ctx, t)
-		if err != nil {
-			return err
-		}
-		defer a.unlock(detached, t, lock)
+	earlier := a.scope
+	err := a.underLock(ctx, t, func() error { return a.claimAndWork(ctx, t) })
+	if workBegan := a.scope != earlier; workBegan {
+		a.readyToCommit = err == nil
+		a.disconnected = err != nil && !isRefusal(err) && t.isLost(context.WithoutCancel(ctx))
 	}
+	return err
+}
+
+// claimAndWork claims, does the work, and writes its result.
+func (a *attempt) claimAndWork(ctx context.Context, t *transaction) error {
 	a.claimedAt = time.Now()
 	if err := a.writeClaim(ctx, t); err != nil {
 		return err
@@ -79,14 +82,12 @@ func (a *attempt) runInTx(ctx context.Context, t *transaction) error {
 	}
 	result, err := a.callWork(t.ctx, t.Tx)
 	if err == nil {
-		err = a.writeResult(detached, t, result)
+		err = a.writeResult(context.WithoutCancel(ctx), t, result)
 	}
 	if sqlerr.IsAborted(err) {
 		err = fmt.Errorf("%w; PostgreSQL refuses the rest of a transaction after a statement has failed: "+
 			"return that statement's error, or send it in a savepoint (with GORM, in Transaction)", err)
 	}
-	a.readyToCommit = err == nil
-	a.disconnected = err != nil && !isRefusal(err) && t.isLost(detached)
 	return err
 }
 
@@ -162,7 +163,7 @@ func (a *attempt) writeResult(ctx context.Context, t *transaction, result []byte
 	case errors.Is(err, sql.ErrTxDone):
 		return fmt.Errorf("%w: %w", errEnded, err)
 	case err == nil && !written:
-		return a.store.withSchemaHint(errEnded)
+		return a.errClaimGone(ctx, t)
 	}
 	return a.store.wrapError("result", err)
 }
@@ -202,8 +203,11 @@ func (a *attempt) checkSavepoint(ctx context.Context, t *transaction) error {
 		return a.checkConnection(ctx, t)
 	}
 	err := t.exec(ctx, "RELEASE SAVEPOINT idem_work")
-	if errors.Is(err, sql.ErrTxDone) || sqlcommon.MySQLNumber(err) == mysqlNoSuchSavepoint {
+	switch {
+	case errors.Is(err, sql.ErrTxDone):
 		return fmt.Errorf("%w: %w", errEnded, err)
+	case sqlcommon.MySQLNumber(err) == mysqlNoSuchSavepoint:
+		return fmt.Errorf("%w: %w", a.errClaimGone(ctx, t), err)
 	}
 	return a.store.wrapError("commit", err)
 }

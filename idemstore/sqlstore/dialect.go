@@ -49,7 +49,7 @@ type Dialect struct {
 	isMissingTable func(error) bool
 	probeTx        func(context.Context, Tx) error // errNoTx if the server says that no transaction is open
 	createTable    func(*Store, context.Context, Tx) error
-	recordBatch    func(s *Store, ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) (written []idemstore.ID, err error)
+	recordBatch    func(s *Store, ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) (recorded, error)
 }
 
 // The dialects.

@@ -60,7 +60,7 @@ func (s *Store) firstHashed(ctx context.Context, tx Tx, consumer string, id idem
 }
 
 // FirstBatch is [Store.First] for many messages, in one statement for each 10,000. Duplicates take
-// one more, and on MySQL two. It reports for each of ids whether it is new. An ID that occurs twice
+// one more. It reports for each of ids whether it is new. An ID that occurs twice
 // is new only the first time. After an error, roll tx back.
 //
 // Transactions with overlapping batches wait for one another. They don't deadlock if each calls
@@ -82,15 +82,27 @@ func (s *Store) firstBatch(ctx context.Context, tx Tx, consumer string, ids []id
 	return batch.First, nil
 }
 
+// recorded is what a dialect has learned by writing the rows of a batch.
+type recorded struct {
+	written    []idemstore.ID
+	readOthers bool // it has read the rows that were there already
+	unfinished int  // how many of those are unfinished
+}
+
 func (s *Store) writeBatch(ctx context.Context, tx Tx, batch *sqlcommon.Batch, keep time.Duration) error {
+	count, unfinished := s.unfinishedCounter(ctx, tx), 0
 	err := batch.Record(func(keys []idemstore.ID) ([]idemstore.ID, error) {
-		return s.dialect.recordBatch(s, ctx, tx, keys, keep)
+		r, err := s.dialect.recordBatch(s, ctx, tx, keys, keep)
+		if unfinished += r.unfinished; r.readOthers {
+			count = func([]idemstore.ID) (int, error) { return unfinished, nil }
+		}
+		return r.written, err
 	})
 	s.sweeper.Wrote(batch.Len())
 	if err != nil {
 		return s.wrapError("first", err)
 	}
-	return s.wrapError("first", batch.SettleDuplicates(s.unfinishedCounter(ctx, tx), func(keys []idemstore.ID) error {
+	return s.wrapError("first", batch.SettleDuplicates(count, func(keys []idemstore.ID) error {
 		for _, key := range keys { // by key, since on MySQL a join might scan and lock the table
 			if _, err := s.exec(ctx, tx, s.sql.forget, values{"id": key[:]}); err != nil {
 				return err

@@ -130,18 +130,43 @@ func probeMySQLTx(ctx context.Context, tx Tx) error {
 }
 
 // recordBatchOnMySQL does without RETURNING: if not all IDs are new, a token tells which ones are.
-func (s *Store) recordBatchOnMySQL(ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) ([]idemstore.ID, error) {
+func (s *Store) recordBatchOnMySQL(ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) (recorded, error) {
 	token := idemstore.NewToken()
 	v := values{
 		"ids": hexArray(ids), "token": token[:], "token_hex": hex.EncodeToString(token[:]),
 		"fingerprint": []byte{}, "done": true, "time": keep.Microseconds(),
 	}
-	allNew, err := s.exec(ctx, tx, s.sql.firstBatch, v)
-	if err != nil || allNew {
-		return ids, err
+	if allNew, err := s.exec(ctx, tx, s.sql.firstBatch, v); err != nil || allNew {
+		return recorded{written: ids, readOthers: true}, err
 	}
 	// These rows are locked already. A plain read would take the transaction's snapshot, before the
 	// work has locked its own rows. It is a subquery, since MySQL can't lock a join with JSON_TABLE.
-	written := s.compile(`SELECT (SELECT id FROM CLAIMS WHERE id = UNHEX(id_hex) AND token = @token FOR UPDATE) FROM ` + mysqlBatch)
-	return scanIDs(ctx, tx, written.text, written.args(v))
+	query := s.compile(`SELECT UNHEX(id_hex), (SELECT ` + mysqlRowState + ` FROM CLAIMS WHERE id = UNHEX(id_hex) FOR UPDATE) FROM ` + mysqlBatch)
+	return readRecorded(ctx, tx, query.text, query.args(v), len(ids))
+}
+
+const mysqlRowState = `CASE WHEN token = @token THEN 'written' WHEN done THEN 'done' ELSE 'unfinished' END`
+
+// readRecorded runs a query for the key and the mysqlRowState of each of a batch's rows.
+func readRecorded(ctx context.Context, tx Tx, text string, args []any, want int) (recorded, error) {
+	r, found := recorded{readOthers: true}, 0
+	err := scanRows(ctx, tx, text, args, func(rows *sql.Rows) error {
+		var key []byte
+		var state sql.NullString
+		err := rows.Scan(&key, &state)
+		if state.Valid {
+			found++
+		}
+		switch state.String {
+		case "written":
+			r.written = append(r.written, sqlcommon.SplitIDs(key)...)
+		case "unfinished":
+			r.unfinished++
+		}
+		return err
+	})
+	if err == nil && found < want {
+		err = errBatchGone
+	}
+	return r, err
 }

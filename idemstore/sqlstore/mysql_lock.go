@@ -49,6 +49,20 @@ func (l sessionLock) try(ctx context.Context, tx Tx) (holder int64, err error) {
 	return holder, err
 }
 
+// underLock calls do while it holds the claim's lock. It fails if the unlock does: Galera reports a
+// rollback to the next statement, whatever that is, and then accepts the COMMIT of nothing.
+func (a *attempt) underLock(ctx context.Context, t *transaction, do func() error) (err error) {
+	if !a.claims() || !a.store.dialect.sessionLocks || a.claimBatch != nil { // a batch's own claim has no duplicates
+		return do()
+	}
+	lock, err := a.lock(ctx, t)
+	if err != nil {
+		return err
+	}
+	defer func() { err = cmp.Or(err, a.unlock(context.WithoutCancel(ctx), t, lock)) }()
+	return do()
+}
+
 // lock takes the claim's lock, or returns ErrRunning.
 func (a *attempt) lock(ctx context.Context, t *transaction) (sessionLock, error) {
 	conn, err := send(ctx, t, readSession)
@@ -87,12 +101,18 @@ func (s *Store) hasMark(ctx context.Context, tx Tx, id idemstore.ID) (exists boo
 	return exists, err
 }
 
-// unlock is the last statement of the transaction.
-func (a *attempt) unlock(ctx context.Context, t *transaction, l sessionLock) {
-	err := t.exec(ctx, "DO RELEASE_LOCK(?)", l.name)
-	if err != nil && !sqlcommon.IsDisconnect(err) { // a lock ends with its connection
+// unlock releases l. After a conflict it tries again, since the rollback has left the lock in place.
+func (a *attempt) unlock(ctx context.Context, t *transaction, l sessionLock) error {
+	release := func() error { return t.exec(ctx, "DO RELEASE_LOCK(?)", l.name) }
+	err := release()
+	lastErr := err
+	if sqlcommon.IsConflict(err) {
+		lastErr = release()
+	}
+	if lastErr != nil && !sqlcommon.IsDisconnect(lastErr) { // a lock ends with its connection
 		a.abandoned = append(a.abandoned, l)
 	}
+	return a.store.wrapError("unlock", err)
 }
 
 // freeAbandoned frees the claim's ID for a retry, after the transaction has ended.

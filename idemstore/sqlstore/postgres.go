@@ -110,6 +110,7 @@ func (s *Store) checkSearchPath(ctx context.Context) error {
 	return nil
 }
 
-func (s *Store) recordBatchOnPostgres(ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) ([]idemstore.ID, error) {
-	return scanIDs(ctx, tx, s.sql.firstBatch.text, []any{sqlcommon.JoinIDs(ids), keep.Microseconds()})
+func (s *Store) recordBatchOnPostgres(ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) (recorded, error) {
+	written, err := scanIDs(ctx, tx, s.sql.firstBatch.text, []any{sqlcommon.JoinIDs(ids), keep.Microseconds()})
+	return recorded{written: written}, err
 }

@@ -2,6 +2,7 @@ package sqlstore
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
@@ -62,13 +63,17 @@ CREATE INDEX IF NOT EXISTS idem_claims_expires_at ON idem_claims (expires_at);
 const sqliteTxProbe = "PRAGMA temp.synchronous = OFF"
 
 func probeSQLiteTx(ctx context.Context, tx Tx) error {
-	if execScript(ctx, tx, sqliteTxProbe) == nil {
+	switch err := execScript(ctx, tx, sqliteTxProbe); {
+	case err == nil:
 		return errNoTx
+	case sqlcommon.IsConflict(err), sqlcommon.IsDisconnect(err):
+		return fmt.Errorf("sqlstore: checking for a transaction: %w", err)
 	}
 	return ctx.Err() // a probe that was cut short proves nothing
 }
 
-func (s *Store) recordBatchOnSQLite(ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) ([]idemstore.ID, error) {
+func (s *Store) recordBatchOnSQLite(ctx context.Context, tx Tx, ids []idemstore.ID, keep time.Duration) (recorded, error) {
 	v := values{"ids": hexArray(ids), "time": keep.Microseconds()}
-	return scanIDs(ctx, tx, s.sql.firstBatch.text, s.sql.firstBatch.args(v))
+	written, err := scanIDs(ctx, tx, s.sql.firstBatch.text, s.sql.firstBatch.args(v))
+	return recorded{written: written}, err
 }

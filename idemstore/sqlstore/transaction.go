@@ -45,7 +45,7 @@ func (t *transaction) exec(ctx context.Context, text string, args ...any) error 
 // connection.
 func (t *transaction) isLost(ctx context.Context) bool {
 	err := t.exec(ctx, "SELECT 1")
-	responded := err == nil || sqlerr.IsAborted(err)
+	responded := err == nil || sqlerr.IsAborted(err) || sqlerr.IsConflict(err)
 	endedByUser := errors.Is(err, sql.ErrTxDone) || t.ctx.Err() != nil
 	return !responded && !endedByUser
 }

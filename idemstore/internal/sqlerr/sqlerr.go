@@ -13,6 +13,9 @@ import (
 // connection, but the usual cause is another transaction's lock, such as a migration's.
 var ErrBlocked = errors.New("its table may be locked")
 
+// ErrConflict stands for the error of a conflict that the server has failed to report.
+var ErrConflict = errors.New("the database has rolled the transaction back for the sake of another")
+
 // SQLState returns the code of a PostgreSQL server's error, or "" if err isn't one.
 func SQLState(err error) string {
 	var coded interface{ SQLState() string } // pgx, lib/pq
@@ -51,7 +54,8 @@ const (
 // IsConflict reports whether the server has rolled a transaction back for the sake of another.
 func IsConflict(err error) bool {
 	number := MySQLNumber(err)
-	return strings.HasPrefix(SQLState(err), classRollback) || number == mysqlDeadlock || number == mysqlRecordChanged
+	return strings.HasPrefix(SQLState(err), classRollback) || number == mysqlDeadlock || number == mysqlRecordChanged ||
+		errors.Is(err, ErrConflict)
 }
 
 // IsAborted reports whether PostgreSQL has refused a statement because an earlier one had failed.

@@ -1,0 +1,114 @@
+package sqlstore_test
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/go-sql-driver/mysql"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
+	. "github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/idemtest"
+	"github.com/idem-go/idem/internal/testkit"
+)
+
+// openGalera returns a pool for each node, on a migrated database of the test's. The sessions have the
+// server's defaults. The pool current reads all that any node has committed.
+func openGalera(t *testing.T) (nodes []*sql.DB, current *sql.DB) {
+	dsns := strings.Fields(os.Getenv("IDEM_GALERA_DSNS"))
+	if len(dsns) == 0 {
+		t.Skip("runs with: make test-galera")
+	}
+	open := func(dsn, database string, params map[string]string) *sql.DB {
+		config, err := mysql.ParseDSN(dsn)
+		require.NoError(t, err)
+		config.DBName, config.Params = database, params
+		connector, err := mysql.NewConnector(config)
+		require.NoError(t, err)
+		return closed(t, sql.OpenDB(connector))
+	}
+	name, waits := testkit.Name(), map[string]string{"wsrep_sync_wait": "1"}
+	scratch(t, open(dsns[0], "", nil), "CREATE DATABASE "+name, "DROP DATABASE "+name)
+	current = open(dsns[0], name, waits)
+	require.NoError(t, New(current, MySQL).Migrate(t.Context()))
+	createBank(t, current)
+	for _, dsn := range dsns {
+		require.NoError(t, execScript(t.Context(), open(dsn, "", waits), fmt.Sprintf("SELECT 1 FROM %s.accounts", name)))
+		nodes = append(nodes, open(dsn, name, nil))
+	}
+	return nodes, current
+}
+
+func TestGaleraSuites(t *testing.T) {
+	nodes, _ := openGalera(t)
+	store := New(nodes[1], MySQL)
+	idemtest.TestStore(t, func(*testing.T) idemstore.Store { return store })
+	idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return store.InSQLTx(nil) })
+	findings, err := store.Diagnose(t.Context())
+	require.NoError(t, err)
+	assert.Empty(t, findings)
+}
+
+// The batches overlap, so that one node's commit rolls back the others while they read their duplicates.
+func TestGaleraFirstBatch(t *testing.T) {
+	const payments = 400
+	nodes, current := openGalera(t)
+	var replicas []payFunc
+	for _, db := range nodes {
+		store := New(db, MySQL)
+		replicas = append(replicas, func(ctx context.Context, n int) error {
+			return idem.Transient(plain(db)(ctx, func(ctx context.Context, tx Tx) error {
+				batch := []idem.Identity{idem.ID("0"), idem.ID(strconv.Itoa(n)), idem.ID(strconv.Itoa(n ^ 1))}
+				first, err := store.FirstBatch(ctx, tx, "bank", batch)
+				for i, id := range batch {
+					if err == nil && first[i] {
+						err = credit(ctx, tx, number(id.ID))
+					}
+				}
+				return err
+			}))
+		})
+	}
+	payAll(t, replicas, payments)
+	checkBooks(t, current, payments)
+}
+
+// TestGaleraReplicas has three replicas that write the same accounts through different nodes.
+func TestGaleraReplicas(t *testing.T) {
+	for way, payments := range map[string]int{"Inbox": 2600, "Do": 600, "BatchInbox": 600, "idemhttp": 600} {
+		t.Run(way, func(t *testing.T) {
+			nodes, current := openGalera(t)
+			var replicas []payFunc
+			for _, db := range nodes {
+				replicas = append(replicas, ways[way](t, New(db, MySQL).InSQLTx(nil), func(ctx context.Context, n int) error {
+					return credit(ctx, DB(ctx, db), n)
+				}))
+			}
+			assert.Empty(t, payAll(t, replicas, payments), "conflicts have used attempts")
+			checkBooks(t, current, payments)
+			var abandoned int
+			require.NoError(t, current.QueryRowContext(t.Context(),
+				"SELECT count(*) FROM idem_claims WHERE expires_at > now() + INTERVAL 100 DAY").Scan(&abandoned))
+			assert.Zero(t, abandoned, "locks that were left on their connections")
+		})
+	}
+}
+
+// Under a user's Begin, statements after the rollback are committed alone, so that must not pass for a conflict.
+func TestGaleraRollbackWithoutAnError(t *testing.T) {
+	nodes, _ := openGalera(t)
+	db, store := nodes[0], New(nodes[0], MySQL)
+	for runner, free := range map[idemstore.Runner]bool{store.InSQLTx(nil): true, store.InTx(plain(db)): false} {
+		err := ways["Inbox"](t, runner, func(ctx context.Context, _ int) error { return execScript(ctx, DB(ctx, db), "ROLLBACK") })(t.Context(), 1)
+		require.ErrorContains(t, err, "interpolateParams=true")
+		assert.Equal(t, free, idem.IsTransient(err), err)
+	}
+}
