@@ -49,6 +49,11 @@ test-slow-servers: ## the same with the long and slow tests, except the soaks an
 test-servers test-slow-servers: services $(gotestsum)
 	@for round in $(SERVERS); do scripts/servers test $$(echo $$round | tr + ' ') || exit; done
 
+.PHONY: test-galera
+test-galera: export GO_TEST = $(go-test) -run Galera $(TESTFLAGS)
+test-galera: $(gotestsum) ## test what a cluster can change, on three Galera nodes
+	scripts/servers test galera
+
 # Some slow tests start a cluster of the version that has a fault.
 .PHONY: kafka-jars
 test-slow-go test-slow-servers: kafka-jars
