@@ -59,9 +59,16 @@ func (a *attempt) runInTx(ctx context.Context, t *transaction) error {
 	}
 	earlier := a.scope
 	err := a.underLock(ctx, t, func() error { return a.claimAndWork(ctx, t) })
+	ctx, last := context.WithoutCancel(ctx), err
 	if workBegan := a.scope != earlier; workBegan {
-		a.readyToCommit = err == nil
-		a.disconnected = err != nil && !isRefusal(err) && t.isLost(context.WithoutCancel(ctx))
+		a.readyToCommit, a.disconnected = err == nil, false
+		if err != nil && !isRefusal(err) {
+			last = t.exec(ctx, a.store.dialect.ping) // the work's error may hide the driver's, or be about another connection
+			a.disconnected = t.isLost(last)
+		}
+	}
+	if isCutOff(last) {
+		return errors.Join(err, t.disconnectCutOff(ctx))
 	}
 	return err
 }
@@ -203,11 +210,8 @@ func (a *attempt) checkSavepoint(ctx context.Context, t *transaction) error {
 		return a.checkConnection(ctx, t)
 	}
 	err := t.exec(ctx, "RELEASE SAVEPOINT idem_work")
-	switch {
-	case errors.Is(err, sql.ErrTxDone):
+	if errors.Is(err, sql.ErrTxDone) || sqlcommon.MySQLNumber(err) == mysqlNoSuchSavepoint {
 		return fmt.Errorf("%w: %w", errEnded, err)
-	case sqlcommon.MySQLNumber(err) == mysqlNoSuchSavepoint:
-		return fmt.Errorf("%w: %w", a.errClaimGone(ctx, t), err)
 	}
 	return a.store.wrapError("commit", err)
 }

@@ -2,6 +2,7 @@ package sqlstore
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
@@ -39,4 +40,16 @@ func (s *Store) diagnoseCitus(ctx context.Context, table string, found *findings
 		found.add(idemstore.Finding{Kind: idemstore.FindingSetting, Warning: true, Problem: problem, Fix: fix})
 	}
 	return false
+}
+
+// twoPhaseFinding is for the failure of the manual's trigger.
+func twoPhaseFinding(table string, err error) idemstore.Finding {
+	finding := idemstore.Finding{
+		Kind: idemstore.FindingSchema, Problem: fmt.Sprintf("%s: the trigger for Citus fails: %v", table, err),
+		Fix: "check that the table idem_two_phase exists, and GRANT DELETE on it to this user",
+	}
+	if isDenied(err) {
+		finding.Kind = idemstore.FindingPermission
+	}
+	return finding
 }

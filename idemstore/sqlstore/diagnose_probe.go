@@ -46,6 +46,9 @@ func (s *Store) probe(ctx context.Context, t probedTable, found *findings) error
 		privilege, _, _ := strings.Cut(statement, " ")
 		switch err := s.execAndRollBack(ctx, statement+" WHERE 1 = 0"); {
 		case err == nil:
+		case strings.Contains(err.Error(), "idem_two_phase"):
+			found.add(twoPhaseFinding(table, err))
+			return nil
 		case s.dialect.isMissingTable(err), sqlcommon.MySQLNumber(err) == mysqlNoSuchDatabase:
 			found.add(idemstore.Finding{
 				Kind:    idemstore.FindingNoTable,

@@ -28,7 +28,7 @@ const (
 	leftOut = `NOT IN ('outbox', 'id', 'topic', 'msg_key', 'headers', 'body', 'size', 'lane', 'created_at', 'token', 'expires_at')`
 )
 
-var setupChecks = []setupCheck{{
+var setupChecks = []setupCheck{galeraCheck, {
 	kind: idemstore.FindingSchema,
 	queries: map[string]string{
 		"PostgreSQL": `SELECT 'is UNLOGGED', false FROM pg_class c WHERE relpersistence = 'u' AND ` + pgIsTable,

@@ -26,6 +26,8 @@ type Dialect struct {
 	// guardStatements is set if DB checks before each statement that the transaction is still open.
 	guardStatements bool
 
+	ping string // fails if the connection can't serve a transaction
+
 	// Templates, which compile turns into statements.
 	insert     string // writes a row
 	claim      string // the same, unless work with that ID is in a transaction

@@ -114,8 +114,11 @@ func (s *Store) writeBatch(ctx context.Context, tx Tx, batch *sqlcommon.Batch, k
 
 func (s *Store) unfinishedCounter(ctx context.Context, tx Tx) func([]idemstore.ID) (int, error) {
 	return func(ids []idemstore.ID) (unfinished int, err error) {
-		query := s.sql.countUnfinished
-		err = scanRow(ctx, tx, query.text, query.args(values{"ids": s.dialect.encodeIDs(ids)}), &unfinished)
+		query, v := s.sql.countUnfinished, values{"ids": s.dialect.encodeIDs(ids)}
+		if s.dialect.name == MySQL.name {
+			query = s.compileUnprepared(tx, s.dialect.countUnfinished, v)
+		}
+		err = scanRow(ctx, tx, query.text, query.args(v), &unfinished)
 		return unfinished, err
 	}
 }

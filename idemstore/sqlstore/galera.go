@@ -4,21 +4,24 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"strings"
 
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 	"github.com/idem-go/idem/idemstore/internal/sqlerr"
 )
 
 // Galera rolls a transaction back when another node commits one of its rows, and tells the next
-// statement. MariaDB drops that error if it is preparing a SELECT just then. So no SELECT of the
-// store's follows a write in the transaction unless its own result shows that the write is still there.
+// statement. MariaDB drops that error if it is preparing a SELECT just then. So a SELECT that follows a
+// write shows whether that write is still there, or isn't prepared.
 
 const galeraHint = "Galera does that without an error while a SELECT is being prepared: put interpolateParams=true into the DSN"
 
 // errBatchGone is for a batch whose rows have gone since it wrote or locked them.
 var errBatchGone = fmt.Errorf("%w; %s", sqlerr.ErrConflict, galeraHint)
 
-// errClaimGone is for work that has succeeded, but whose claim or savepoint has gone. On Galera that is a
-// conflict, unless statements of the work may have been committed alone, as under a user's Begin.
+// errClaimGone is for work that has succeeded, but whose claim has gone. On Galera that is a conflict,
+// unless statements of the work may have been committed alone, as under a user's Begin.
 func (a *attempt) errClaimGone(ctx context.Context, t *transaction) error {
 	if a.store.dialect.name != MySQL.name {
 		return a.store.withSchemaHint(errEnded)
@@ -43,4 +46,50 @@ func isGalera(ctx context.Context, tx Tx) (on bool, err error) {
 		return err
 	})
 	return on, err
+}
+
+// compileUnprepared is compile for a SELECT whose arguments are hexadecimal. It writes them into the text,
+// unless tx may cache a statement for each text.
+func (s *Store) compileUnprepared(tx Tx, template string, v values) statement {
+	if _, plain := tx.(*sql.Tx); plain {
+		template = strings.NewReplacer("@ids", fmt.Sprintf("'%s'", v["ids"]), "@token_hex", fmt.Sprintf("'%s'", v["token_hex"])).Replace(template)
+	}
+	return s.compile(template)
+}
+
+// galeraCheck finds a driver that prepares its statements. Only MariaDB reads the comment.
+var galeraCheck = setupCheck{
+	kind:   idemstore.FindingSetting,
+	tables: []string{claimsTable.name},
+	queries: map[string]string{"MySQL": `SELECT 'Galera', false FROM DUAL WHERE @table <> '' AND (false /*M! OR
+		EXISTS (SELECT 1 FROM information_schema.session_variables WHERE variable_name = 'wsrep_on' AND variable_value = 'ON') AND
+		EXISTS (SELECT 1 FROM information_schema.processlist WHERE id = CONNECTION_ID() AND command = 'Execute') */)`},
+	problem: "%s reports no rollback while the driver prepares a SELECT, so work under InTx or First can be lost or doubled",
+	fix:     "put interpolateParams=true into the DSN",
+}
+
+// warnOfGalera ends a Migrate.
+func (s *Store) warnOfGalera(ctx context.Context) {
+	found, _ := sqlcommon.Call(ctx, s.timeout, func(ctx context.Context) (found findings, _ error) {
+		s.runCheck(ctx, galeraCheck, claimsTable.name, &found)
+		return found, nil
+	})
+	for _, f := range found {
+		sqlcommon.Warn(ctx, s.logger, "sqlstore: "+f.Problem, "hint", f.Fix)
+	}
+}
+
+// isCutOff reports whether err is from a node that has lost contact with its cluster.
+func isCutOff(err error) bool { return sqlcommon.MySQLNumber(err) == mysqlUnknownCommand }
+
+// disconnectCutOff rolls back on such a node, and ends the connection with its locks. The node would refuse
+// Begin's ROLLBACK, and once it has rejoined, the connection's next BEGIN would commit the claim.
+func (t *transaction) disconnectCutOff(ctx context.Context) error {
+	_, err := send(ctx, t, func(ctx context.Context, tx Tx) (struct{}, error) {
+		return struct{}{}, execScript(ctx, tx, "SET wsrep_dirty_reads = ON", "ROLLBACK RELEASE")
+	})
+	if err != nil {
+		return fmt.Errorf("sqlstore: rolling back on a node without its cluster: %w", err)
+	}
+	return nil
 }

@@ -18,8 +18,8 @@ const createAttempts = 3
 //
 // It doesn't alter an existing table. It returns an error if that can't hold claims, and logs a
 // warning for a missing index or another column type. On PostgreSQL without WithSchema it also warns
-// if pgstore, whose default is the schema public, would use another table. On Citus it warns if work
-// can commit without its claim.
+// if pgstore, whose default is the schema public, would use another table. On Citus and Galera it warns if
+// work can commit without its claim.
 func (s *Store) Migrate(ctx context.Context) error {
 	if err := s.layout.Check("sqlstore"); err != nil {
 		return err
@@ -34,6 +34,7 @@ func (s *Store) Migrate(ctx context.Context) error {
 		return fmt.Errorf("sqlstore: migrate %s: %w", s.table, err)
 	}
 	s.warnOfCitus(ctx, claimsTable.name)
+	s.warnOfGalera(ctx)
 	return nil
 }
 

@@ -28,6 +28,7 @@ CREATE TABLE IF NOT EXISTS idem_claims (
 		types:        sqlcommon.ColumnTypes{"binary(32)", "varbinary(16)", "varbinary(32)", "tinyint(1)", "longblob", "datetime(6)"},
 		quote:        func(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" },
 		sessionLocks: true,
+		ping:         "DO 1", // a Galera node without its cluster would answer a SELECT
 		words: strings.NewReplacer(
 			"NOW", "UTC_TIMESTAMP(6)", // whatever the session's time zone is
 			"UNTIL", "UTC_TIMESTAMP(6) + INTERVAL @time MICROSECOND",
@@ -80,6 +81,7 @@ CREATE TABLE IF NOT EXISTS idem_claims (
 
 // Error numbers.
 const (
+	mysqlUnknownCommand  = 1047
 	mysqlNoSuchTable     = 1146
 	mysqlNotPreparable   = 1295
 	mysqlNoSuchSavepoint = 1305
@@ -141,11 +143,11 @@ func (s *Store) recordBatchOnMySQL(ctx context.Context, tx Tx, ids []idemstore.I
 	}
 	// These rows are locked already. A plain read would take the transaction's snapshot, before the
 	// work has locked its own rows. It is a subquery, since MySQL can't lock a join with JSON_TABLE.
-	query := s.compile(`SELECT UNHEX(id_hex), (SELECT ` + mysqlRowState + ` FROM CLAIMS WHERE id = UNHEX(id_hex) FOR UPDATE) FROM ` + mysqlBatch)
+	query := s.compileUnprepared(tx, `SELECT UNHEX(id_hex), (SELECT `+mysqlRowState+` FROM CLAIMS WHERE id = UNHEX(id_hex) FOR UPDATE) FROM `+mysqlBatch, v)
 	return readRecorded(ctx, tx, query.text, query.args(v), len(ids))
 }
 
-const mysqlRowState = `CASE WHEN token = @token THEN 'written' WHEN done THEN 'done' ELSE 'unfinished' END`
+const mysqlRowState = `CASE WHEN token = UNHEX(@token_hex) THEN 'written' WHEN done THEN 'done' ELSE 'unfinished' END`
 
 // readRecorded runs a query for the key and the mysqlRowState of each of a batch's rows.
 func readRecorded(ctx context.Context, tx Tx, text string, args []any, want int) (recorded, error) {

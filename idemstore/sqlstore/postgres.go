@@ -17,6 +17,7 @@ func postgresDialect() Dialect {
 		schema:   sqlcommon.PostgresSchema,
 		types:    sqlcommon.PostgresTypes,
 		quote:    sqlcommon.QuoteIdentifier,
+		ping:     "SELECT 1",
 		numbered: true,
 		words: strings.NewReplacer(
 			"NOW", "clock_timestamp()",

@@ -26,6 +26,7 @@ CREATE INDEX IF NOT EXISTS idem_claims_expires_at ON idem_claims (expires_at);
 `,
 		types:           sqlcommon.ColumnTypes{"BLOB", "BLOB", "BLOB", "BOOLEAN", "BLOB", "INTEGER"},
 		quote:           sqlcommon.QuoteIdentifier,
+		ping:            "SELECT 1",
 		guardStatements: true, // it costs no round trip here
 		words: strings.NewReplacer(
 			"NOW", "CAST(unixepoch('subsec') * 1000 AS INTEGER)",

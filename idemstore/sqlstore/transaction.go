@@ -41,10 +41,8 @@ func (t *transaction) exec(ctx context.Context, text string, args ...any) error 
 	return err
 }
 
-// isLost asks the connection, since the work's error may hide the driver's, or be about another
-// connection.
-func (t *transaction) isLost(ctx context.Context) bool {
-	err := t.exec(ctx, "SELECT 1")
+// isLost reports whether the error of a ping says that the connection is lost.
+func (t *transaction) isLost(err error) bool {
 	responded := err == nil || sqlerr.IsAborted(err) || sqlerr.IsConflict(err)
 	endedByUser := errors.Is(err, sql.ErrTxDone) || t.ctx.Err() != nil
 	return !responded && !endedByUser

@@ -15,7 +15,7 @@ type CitusFault string
 // The faults.
 const (
 	CitusManaged  CitusFault = "managed"   // the table isn't a plain local one
-	CitusOnePhase CitusFault = "one phase" // it has no trigger that forces two phases
+	CitusOnePhase CitusFault = "one phase" // it has no trigger that forces two phases, or that one's table isn't managed
 )
 
 // PostgresCitusFault returns the [CitusFault] of the table $2 in the schema $1, or in the search path
@@ -26,7 +26,8 @@ const PostgresCitusFault = `WITH marked AS (SELECT tgrelid FROM pg_trigger JOIN 
 	SELECT coalesce((SELECT CASE
 			WHEN c.oid IN (TABLE marked) THEN '` + string(CitusManaged) + `'
 			WHEN EXISTS (TABLE marked) AND NOT EXISTS (SELECT FROM pg_trigger JOIN pg_proc p ON p.oid = tgfoid
-				WHERE tgrelid = c.oid AND proname = 'idem_two_phase' AND tgenabled IN ('O', 'A') AND tgtype & 4 <> 0)
+				WHERE tgrelid = c.oid AND proname = 'idem_two_phase' AND tgenabled IN ('O', 'A') AND tgtype & 4 <> 0
+				AND EXISTS (SELECT FROM marked JOIN pg_class m ON m.oid = marked.tgrelid WHERE m.relname = 'idem_two_phase'))
 			THEN '` + string(CitusOnePhase) + `' END
 		FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relname = $2::name
 		AND CASE WHEN $1::text = '' THEN pg_table_is_visible(c.oid) ELSE nspname = $1::text::name END), '')`
@@ -39,8 +40,8 @@ func (f CitusFault) Explain() (problem, fix string) {
 		return "Citus manages the table, but idem works only with local ones",
 			"make it local with undistribute_table, in a schema that isn't distributed: see " + citusManual
 	}
-	return "Citus can commit work without its write to the table, so work can run twice and events can be lost",
-		"give the table an enabled trigger with the function idem_two_phase: see " + citusManual
+	return "Citus can commit work without its claim or its events, so work can run twice and events can be lost",
+		"give the table an enabled trigger with the function idem_two_phase, whose table is in Citus's metadata: see " + citusManual
 }
 
 // WarnOfCitus logs the result of [PostgresCitusFault] for a Migrate. store is the name of the package.

@@ -117,6 +117,11 @@ func TestCitusWarningLastsUntilTheTriggersFire(t *testing.T) {
 	a.exec("ALTER TABLE idem_claims ENABLE ALWAYS TRIGGER two_phase")
 	a.requireWarnings(`an "other"`, manual, "idem_claims", "idem_outbox")
 	a.requireWarnings("", "")
+
+	a.exec("DROP TRIGGER mark ON idem_two_phase")
+	a.requireWarnings("", manual, "idem_claims", "idem_outbox")
+	a.exec(fmt.Sprintf(citusMark, "idem_two_phase") + "ALTER TABLE idem_two_phase SET SCHEMA public")
+	a.requireFindings("idem_claims schema false", "idem_outbox schema false")
 }
 
 func TestCitusTriggersKeepClaimsAndEnqueueWorking(t *testing.T) {

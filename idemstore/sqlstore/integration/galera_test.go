@@ -3,11 +3,14 @@ package sqlstore_test
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/assert"
@@ -21,7 +24,7 @@ import (
 )
 
 // openGalera returns a pool for each node, on a migrated database of the test's. The sessions have the
-// server's defaults. The pool current reads all that any node has committed.
+// server's defaults. The pool current reads all that any node has committed, and prepares nothing.
 func openGalera(t *testing.T) (nodes []*sql.DB, current *sql.DB) {
 	dsns := strings.Fields(os.Getenv("IDEM_GALERA_DSNS"))
 	if len(dsns) == 0 {
@@ -30,7 +33,7 @@ func openGalera(t *testing.T) (nodes []*sql.DB, current *sql.DB) {
 	open := func(dsn, database string, params map[string]string) *sql.DB {
 		config, err := mysql.ParseDSN(dsn)
 		require.NoError(t, err)
-		config.DBName, config.Params = database, params
+		config.DBName, config.Params, config.InterpolateParams = database, params, params != nil
 		connector, err := mysql.NewConnector(config)
 		require.NoError(t, err)
 		return closed(t, sql.OpenDB(connector))
@@ -48,18 +51,50 @@ func openGalera(t *testing.T) (nodes []*sql.DB, current *sql.DB) {
 }
 
 func TestGaleraSuites(t *testing.T) {
-	nodes, _ := openGalera(t)
+	nodes, current := openGalera(t)
 	store := New(nodes[1], MySQL)
 	idemtest.TestStore(t, func(*testing.T) idemstore.Store { return store })
 	idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return store.InSQLTx(nil) })
 	findings, err := store.Diagnose(t.Context())
 	require.NoError(t, err)
-	assert.Empty(t, findings)
+	require.Len(t, findings, 1)
+	assert.Contains(t, findings[0].Fix, "interpolateParams=true")
+
+	for db, warnings := range map[*sql.DB]int{nodes[1]: 1, current: 0} {
+		var log testkit.Log
+		require.NoError(t, New(db, MySQL, WithLogger(log.Logger())).Migrate(t.Context()))
+		assert.Len(t, log.Lines("WARN"), warnings, log.String())
+	}
+}
+
+// The node refuses the ROLLBACK too, and the connection's next BEGIN would commit the claim.
+func TestGaleraNodeLosesItsCluster(t *testing.T) {
+	nodes, current := openGalera(t)
+	db := nodes[2]
+	isolate := func(on int, want string) {
+		require.NoError(t, execScript(t.Context(), db, fmt.Sprintf("SET GLOBAL wsrep_provider_options = 'gmcast.isolate=%d'", on)))
+		require.Eventually(t, func() bool {
+			var name, ready string
+			return db.QueryRowContext(t.Context(), "SHOW STATUS LIKE 'wsrep_ready'").Scan(&name, &ready) == nil && ready == want
+		}, 3*testkit.Patience, 100*time.Millisecond)
+	}
+	cutOff := sync.OnceFunc(func() { isolate(1, "OFF") })
+	pay := ways["Inbox"](t, New(db, MySQL).InTx(plain(db)), func(ctx context.Context, n int) error {
+		if cutOff(); credit(ctx, DB(ctx, db), n) != nil {
+			return errors.New("hidden")
+		}
+		return nil
+	})
+	err := pay(t.Context(), 0)
+	isolate(0, "ON")
+	require.True(t, idem.IsTransient(err), err)
+	payAll(t, []payFunc{pay}, 20)
+	checkBooks(t, current, 20)
 }
 
 // The batches overlap, so that one node's commit rolls back the others while they read their duplicates.
-func TestGaleraFirstBatch(t *testing.T) {
-	const payments = 400
+func TestGaleraFirst(t *testing.T) {
+	const payments = 1500
 	nodes, current := openGalera(t)
 	var replicas []payFunc
 	for _, db := range nodes {
@@ -72,6 +107,9 @@ func TestGaleraFirstBatch(t *testing.T) {
 					if err == nil && first[i] {
 						err = credit(ctx, tx, number(id.ID))
 					}
+				}
+				if err == nil {
+					_, err = store.First(ctx, tx, "bank", batch[0])
 				}
 				return err
 			}))

@@ -3,6 +3,7 @@ package sqlstore_test
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"path/filepath"
 	"testing"
 
@@ -90,4 +91,22 @@ func TestFirstBatchNoticesARollbackWithoutAnError(t *testing.T) {
 	require.NoError(t, record(func(tx Tx) Tx { return tx }, idem.ID("old")))
 	err := record(func(tx Tx) Tx { return untold{tx.(*sql.Tx)} }, idem.ID("old"), idem.ID("new"))
 	require.ErrorContains(t, err, "has rolled the transaction back")
+}
+
+// On Galera a prepared SELECT could hide the rollback of what the transaction has written before.
+func TestFirstPreparesOnlyItsInsert(t *testing.T) {
+	t.Parallel()
+	a := newAppOn(t, openMySQL(t, func(c *mysql.Config) { c.InterpolateParams = false }), MySQL)
+	require.NoError(t, plain(a.db)(t.Context(), func(ctx context.Context, tx Tx) error {
+		prepared := func() (n int) {
+			require.NoError(t, tx.(*sql.Tx).QueryRowContext(ctx, "SHOW SESSION STATUS LIKE 'Com_stmt_prepare'").Scan(new(string), &n))
+			return n
+		}
+		_, err := a.Store.First(ctx, tx, "bank", idem.ID("old"))
+		before := prepared()
+		_, firstErr := a.Store.First(ctx, tx, "bank", idem.ID("old"))
+		_, batchErr := a.Store.FirstBatch(ctx, tx, "bank", []idem.Identity{idem.ID("old")})
+		require.Equal(t, 2, prepared()-before)
+		return errors.Join(err, firstErr, batchErr)
+	}))
 }
