@@ -58,8 +58,8 @@ func TxFrom(ctx context.Context, db *sql.DB) (tx *sql.Tx, ok bool) {
 // has been committed, and never if it isn't. Outside of one it calls fn at once. The response isn't
 // sent before fn returns, and the context of fn doesn't end with the request.
 //
-// database/sql doesn't show savepoints, so rolling one back doesn't drop fn. Call AfterCommit when
-// the savepoint, or the ORM's nested transaction, has succeeded.
+// A rollback of [BeginFunc] drops fn. database/sql doesn't show other savepoints, so call AfterCommit
+// when such a savepoint, or the ORM's nested transaction, has succeeded.
 //
 // A process that dies after the commit doesn't call fn. What must happen belongs in the
 // transaction, in an outbox for example.
@@ -84,11 +84,13 @@ type txScope struct {
 	used    atomic.Bool      // the work has asked for tx
 	setup   sqlcommon.SetupFault
 
-	mu        sync.Mutex // protects what follows
-	returned  bool       // the work has returned
-	committed bool
-	checker   sqlrun.Checker // nil unless the work has used idemgorm
-	hooks     []func(context.Context)
+	mu         sync.Mutex // protects what follows
+	returned   bool       // the work has returned
+	committed  bool
+	checker    sqlrun.Checker // nil unless the work has used idemgorm
+	hooks      []func(context.Context)
+	savepoints int   // the open ones of BeginFunc
+	failure    error // keeps the run from committing
 }
 
 func innermost(ctx context.Context) *txScope {

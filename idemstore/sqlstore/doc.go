@@ -3,7 +3,7 @@
 // bun, ent and sqlc.
 //
 //   - [Store.InSQLTx] runs an endpoint, or a handler of [idemstore.Inbox], in a transaction that
-//     has its claim, too. The work finds the transaction with [DB].
+//     has its claim, too. The work finds the transaction with [DB], and nests one with [BeginFunc].
 //   - [Store.InTx] does the same in a transaction that your library begins.
 //   - [Store.First] and [Store.FirstBatch] are the inbox of consumers with a transaction of their own.
 //   - A [Store] is an [idemstore.Store], for work that no transaction covers, and for a

@@ -96,12 +96,15 @@ func (s *txScope) enqueue(ctx context.Context, write func() error) error {
 func (s *txScope) end(workErr error) error {
 	s.mu.Lock()
 	s.returned = true
-	checker := s.checker
-	s.mu.Unlock()
-	if checker == nil {
-		return workErr
+	checker, failure := s.checker, s.failure
+	if s.savepoints > 0 {
+		failure = errOutOfOrder
 	}
-	return checker.End(workErr)
+	s.mu.Unlock()
+	if checker != nil {
+		workErr = checker.End(workErr)
+	}
+	return withFailure(workErr, failure)
 }
 
 func isRefusal(err error) bool { return err != nil && errors.As(err, new(sqlrun.Refusal)) }

@@ -1,7 +1,6 @@
 package sqlstore_test
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -23,7 +22,6 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
 	"github.com/idem-go/idem/idemstore/sqlstore"
-	"github.com/idem-go/idem/idemtest"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -108,41 +106,6 @@ func TestAnotherDatabaseStaysOutOfTheTransaction(t *testing.T) {
 			assert.Equal(t, []int{0, 1}, []int{sum(t, db), sum(t, other)})
 		})
 	}
-}
-
-func TestATransactionHelperJoinsTheHandlersTransaction(t *testing.T) {
-	each(t, func(t *testing.T, d database) {
-		a := newApp(t, d)
-		runner := a.InSQLTx(nil)
-		payThen := func(ctx context.Context, then func() error) error {
-			return withTx(ctx, a.db, func(tx *sql.Tx) error {
-				return cmp.Or(execScript(ctx, tx, "INSERT INTO payments VALUES ('x')"), then())
-			})
-		}
-		succeed, fail := func() error { return nil }, func() error { return errWork }
-		handle := func(ctx context.Context, _ *idem.AutoAck[int]) error {
-			assert.ErrorIs(t, payThen(ctx, fail), errWork)
-			return payThen(ctx, succeed)
-		}
-		require.NoError(t, handle(t.Context(), nil))
-		require.Equal(t, 1, a.payments(), "on the pool")
-		idemtest.TestHandler(t, runner, handle, idemtest.NewDelivery("m1", 0), a.payments)
-		require.Equal(t, 2, a.payments(), "in the inbox")
-
-		_, err := idemstore.Do(t.Context(), runner, "billing", idem.ID("nested"), func(ctx context.Context) error {
-			assert.ErrorIs(t, payThen(ctx, func() error { return cmp.Or(payThen(ctx, succeed), errWork) }), errWork)
-			return nil
-		})
-		require.NoError(t, err)
-		_, err = idemstore.Do(t.Context(), runner, "billing", idem.ID("not undone"), func(ctx context.Context) error {
-			ctx, cancel := context.WithCancel(ctx)
-			defer cancel()
-			_ = payThen(ctx, func() error { cancel(); return errWork })
-			return nil
-		})
-		require.Error(t, err, "the savepoint wasn't rolled back")
-		require.Equal(t, 2, a.payments())
-	})
 }
 
 // TestTableOfPgstore has services on both packages share a table, as while one moves from

@@ -2,7 +2,6 @@ package sqlstore_test
 
 import (
 	"context"
-	"crypto/rand"
 	"database/sql"
 
 	"entgo.io/ent/dialect"
@@ -126,24 +125,6 @@ var libraries = map[string]func(db *sql.DB) library{
 
 // The functions from here to bunDB are printed in docs/transaction.md.
 
-func withTx(ctx context.Context, db *sql.DB, fn func(*sql.Tx) error) error {
-	tx, ok := sqlstore.TxFrom(ctx, db)
-	if !ok {
-		return withOwnTx(ctx, db, fn) // your helper as it was
-	}
-	savepoint := "SAVEPOINT s" + rand.Text()
-	if _, err := tx.ExecContext(ctx, savepoint); err != nil {
-		return err
-	}
-	err := fn(tx)
-	if err != nil {
-		if _, err := tx.ExecContext(ctx, "ROLLBACK TO "+savepoint); err != nil {
-			_ = tx.Rollback() // nothing may commit
-		}
-	}
-	return err
-}
-
 type dbKey struct{ db *sql.DB }
 
 func beginSQLX(db *sqlx.DB) sqlstore.Begin {
@@ -180,10 +161,6 @@ func bunDB(ctx context.Context, db *bun.DB) bun.IDB {
 		return tx
 	}
 	return db
-}
-
-func withOwnTx(ctx context.Context, db *sql.DB, fn func(*sql.Tx) error) error {
-	return plain(db)(ctx, func(_ context.Context, tx sqlstore.Tx) error { return fn(tx.(*sql.Tx)) })
 }
 
 func ofGORM(db *sql.DB, config *gorm.Config) library {

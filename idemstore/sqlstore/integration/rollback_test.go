@@ -44,7 +44,13 @@ func TestRollbackAtEachStatement(t *testing.T) {
 			outbox := store.Outbox("events")
 			require.NoError(t, outbox.Migrate(t.Context()))
 			work := func(ctx context.Context, n int) error {
-				if err := credit(ctx, DB(ctx, db), n); err != nil {
+				var err error
+				if _, ok := TxFrom(ctx, db); ok {
+					err = BeginFunc(ctx, db, nil, func(tx *sql.Tx) error { return credit(ctx, tx, n) })
+				} else {
+					err = credit(ctx, DB(ctx, db), n)
+				}
+				if err != nil {
 					return err
 				}
 				return outbox.Enqueuer(db).Enqueue(ctx, idemoutbox.Message{Topic: "paid"})
