@@ -35,6 +35,7 @@ type consumer struct {
 	link          *idem.Link
 	retry         adapter.FetchRetry
 	deadLetters   *sender // dials only when it is used
+	running       running // only with a handover
 	limitLog      limitLog
 	alarmWarnings backoff.Throttle
 	streamWarning sync.Once
@@ -62,6 +63,7 @@ func newConsumer(stopCtx context.Context, dial dialer, receiver *Receiver, cfg c
 		status:      receiver.Status,
 		link:        receiver.NewLink(cfg.queue),
 		deadLetters: newSender(dial, 1),
+		running:     running{ids: make(map[*Delivery]string)},
 		errorLogs:   make(map[failureKind]*backoff.Throttle),
 	}
 	c.deadLetters.failFast = cfg.hasDeadLetterExchange() // which works during an alarm

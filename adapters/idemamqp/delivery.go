@@ -18,6 +18,7 @@ type Delivery struct {
 	id           idFunc   // nil: the MessageId
 	session      *session // nil: from NewDelivery
 	redeliveries int
+	knownID      atomic.Pointer[string] // what the id function has returned
 	hasRun       atomic.Bool
 	settlement   adapter.Settlement
 }
@@ -135,8 +136,11 @@ func (d *Delivery) BrokerDeadLetters() (enabled, onNextRequeue bool) {
 	return true, d.session.limit.isReached(d.redeliveries)
 }
 
-// BeginRun is for the Receiver. It returns true.
+// BeginRun is for the Receiver. It returns true, unless Run has handed the queue over.
 func (d *Delivery) BeginRun() bool {
+	if d.mayHandOver() && !d.session.consumer.running.begin(d, d.bestID()) {
+		return false
+	}
 	d.hasRun.Store(true)
 	return true
 }
@@ -144,10 +148,15 @@ func (d *Delivery) BeginRun() bool {
 // EndRun is for the Receiver. A message that is still unsettled after a run, and can't be
 // requeued, stops counting towards the default prefetch.
 func (d *Delivery) EndRun() {
+	if d.mayHandOver() {
+		d.session.consumer.running.end(d)
+	}
 	if d.Last() && d.Settled() == idem.Unsettled {
 		d.session.credit.keep(&d.msg)
 	}
 }
+
+func (d *Delivery) mayHandOver() bool { return d.session != nil && d.session.consumer.handover }
 
 // Redelivered reports whether the message may have been delivered before.
 func (d *Delivery) Redelivered() bool { return d.msg.Redelivered }

@@ -28,8 +28,12 @@ func (s *session) manageConsumers() {
 
 // handOver leaves the queue to other replicas while the last handlers finish. It cancels the consumers,
 // and then requeues the messages that haven't run. In the other order they would come back at once.
+//
+// A copy of a running message stays until the channel is closed. Another replica's guard may not know
+// the original, and would let the copy run beside it.
 func (s *session) handOver() {
 	s.handedOver.Store(true)
+	s.sentBeforeCancel = s.settler.sent.Load()
 	_, err := s.credit.stop()
 	if err == nil {
 		err = s.channel.Cancel(consumerTag, false)
@@ -38,15 +42,18 @@ func (s *session) handOver() {
 		s.end(err)
 		return
 	}
+	runningIDs := s.consumer.running.stop()
 	for {
+		var d *Delivery
 		select {
-		case d := <-s.deliveries:
+		case d = <-s.deliveries:
 			s.limit.abandoned(d)
-			s.write(d, settlement{tag: d.msg.DeliveryTag, outcome: idem.Requeue})
-		case d := <-s.returned:
-			s.write(d, settlement{tag: d.msg.DeliveryTag, outcome: idem.Requeue})
+		case d = <-s.returned:
 		case <-s.closing:
 			return
+		}
+		if isCopy := len(runningIDs) > 0 && runningIDs[d.bestID()]; !isCopy {
+			s.write(d, settlement{tag: d.msg.DeliveryTag, outcome: idem.Requeue})
 		}
 	}
 }

@@ -3,6 +3,7 @@ package idemamqp
 import (
 	"context"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -68,14 +69,63 @@ func TestAHandoverRequeuesWhatHasNotRunAndCountsOnce(t *testing.T) {
 	q.holds(q.name, 34-2*prefetchPerWorker)
 	testkit.Eventually(q, "three runs", old.has(old.runs, 3))
 	old.stop()
-	q.holds(q.name, 31) // with the copy of "a", which the Receiver had
+	q.holds(q.name, 30) // without the copy of "a"
 	old.finish()
 	q.holds(q.name, 32)
-	twice := 0
 	for _, msg := range q.take(q.name, 32) {
-		twice += max(0, deliveryCount(&msg)-1)
+		assert.LessOrEqual(t, deliveryCount(&msg), 1)
 	}
-	assert.LessOrEqual(t, twice, 1, "only the stand-in's message")
+}
+
+func TestAHandoverKeepsTheCopiesOfRunningMessages(t *testing.T) {
+	t.Parallel()
+	byID := func(msg *amqp.Delivery) string {
+		if msg.MessageId == "bad" {
+			panic("no id")
+		}
+		return strings.ToLower(msg.MessageId)
+	}
+	for copyID, opt := range map[string]Option{"a": WithHandover(), "A": WithID(byID)} {
+		q := newDeclaredQueue(t)
+		old := q.stoppable(2, WithDeclare(), opt)
+		q.publish("a")
+		testkit.Eventually(q, "a run", old.has(old.runs, 1))
+		q.publish(copyID, "") // the copy waits in the Receiver
+		testkit.Eventually(q, "two runs", old.has(old.runs, 2))
+		q.publish("b", copyID, "", "bad", "c") // and this one in the prefetch
+		q.holds(q.name, 0)
+		old.stop()
+		var got []string
+		for _, msg := range q.take(q.name, 4) {
+			got = append(got, msg.MessageId)
+		}
+		assert.ElementsMatch(t, []string{"b", "", "bad", "c"}, got)
+		old.finish()
+		for _, msg := range q.take(q.name, 2) {
+			assert.Equal(t, copyID, msg.MessageId)
+		}
+	}
+}
+
+func TestReplicasThatStopTogetherCountNoDeliveryOfANewMessage(t *testing.T) {
+	t.Parallel()
+	q := newDeclaredQueue(t)
+	var replicas []stoppable
+	for range 3 {
+		old := q.stoppable(2, WithDeclare())
+		q.publish("held")
+		testkit.Eventually(q, "a run", old.has(old.runs, 1))
+		old.stop()
+		q.publish("requeued")
+		q.take(q.name, 1) // so the consumer is cancelled
+		replicas = append(replicas, old)
+	}
+	q.publish("new")
+	for _, old := range replicas {
+		old.finish()
+	}
+	assert.Zero(t, deliveryCount(&q.take(q.name, 1)[0]))
+	q.empty()
 }
 
 func TestAHandoverCancelsEveryConsumerAndStopsWatchingTheLeader(t *testing.T) {
@@ -96,6 +146,7 @@ func TestAHandoverCancelsEveryConsumerAndStopsWatchingTheLeader(t *testing.T) {
 	testkit.Receive(t, "the cancel", c.session.msgs)
 	q.publish("later")
 	assert.False(t, q.take(q.name, 1)[0].Redelivered)
+	testkit.Eventually(q, "no more runs", func() bool { return !(&Delivery{session: c.session}).BeginRun() })
 	watched := make(chan struct{})
 	noConsumers := func(*amqp.Connection, string) (amqp.Queue, error) { return amqp.Queue{}, nil }
 	go func() { c.session.watchLeader(time.Millisecond, noConsumers); close(watched) }()

@@ -26,7 +26,24 @@ func (d *Delivery) readIdentity() (idem.Identity, error) {
 		return idem.IDAt(d.msg.MessageId, d.queue), nil
 	}
 	id, err := d.id(d)
+	if err == nil {
+		d.knownID.Store(&id)
+	}
 	return idem.IDAt(id, d.queue), err
+}
+
+// bestID returns the id of the message, or "" if the id function fails or panics. It calls that
+// function only if no earlier call has succeeded.
+func (d *Delivery) bestID() string {
+	if id := d.knownID.Load(); id != nil {
+		return *id
+	}
+	defer func() { _ = recover() }() // the Receiver that runs the message reports the panic
+	identity, err := d.Identity()
+	if err != nil {
+		return ""
+	}
+	return identity.ID
 }
 
 func (d *Delivery) noteIdentity(id string) {

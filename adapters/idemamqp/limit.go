@@ -103,9 +103,8 @@ func (l *deliveryLimit) identified(d *Delivery, id string) {
 
 // abandoned finds the id of a message that the Receiver hasn't seen, if the log may need it.
 func (l *deliveryLimit) abandoned(d *Delivery) {
-	defer func() { _ = recover() }() // then the MessageId has to do
 	if l.isNear(d.redeliveries) {
-		_, _ = d.Identity()
+		d.bestID() // if it finds none, the MessageId has to do
 	}
 }
 

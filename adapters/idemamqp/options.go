@@ -70,7 +70,8 @@ func WithIDFrom(read idemid.Func) Option {
 func WithDeclare() Option { return func(c *config) { c.declare, c.handover = true, true } }
 
 // WithBinding makes Run bind its queue to an exchange with a key, on each connection. It may be given
-// several times, with or without [WithDeclare]. It declares no exchange, so let dial do that.
+// several times, with or without [WithDeclare]. It declares no exchange, so let dial do that. If an
+// exchange is deleted and declared again, the queue gets nothing from it until the next connection.
 //
 // Run never removes a binding. After you change a key, unbind the old one yourself.
 func WithBinding(exchange, key string) Option {
@@ -87,12 +88,16 @@ func WithBinding(exchange, key string) Option {
 //   - A queue with a single active consumer, whose successor would run beside the old handlers.
 //
 // It has no effect with one worker or Receiver.Group, since the successor must then wait. Messages that
-// have failed go back only when Run returns. A stop counts as one delivery of each requeued message,
-// and one message of the queue may count another. If the queue expires when it is unused, that time
-// can begin at the cancel.
+// have failed go back only when Run returns. If the queue expires when it is unused, that time can
+// begin at the cancel.
 //
-// A copy of a message that is still running goes back too. Unless the replicas share a guard or an inbox,
-// another replica runs it, possibly beside the original.
+// A stop counts as one delivery of each requeued message. A Run that acks, rejects or requeues more
+// than 24 messages during its stop may also count a delivery of the next message in the queue. If
+// many such replicas stop while no other one consumes, that message can exceed the delivery limit.
+//
+// Run keeps its copies of a running message until it returns. A copy that is still in the queue at the
+// cancel, or is published later, can run on another replica beside the original, unless the replicas
+// share a guard or an inbox.
 func WithHandover() Option { return func(c *config) { c.handover = true } }
 
 // WithDeadLetterQueue makes Reject publish the message to a queue, with the headers idem-origin

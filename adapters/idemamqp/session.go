@@ -38,6 +38,8 @@ type session struct {
 	managed    chan struct{}  // closed when manageConsumers has returned
 	returned   chan *Delivery // from the stopping Receiver, for handOver
 	handedOver atomic.Bool    // set before handOver cancels the consumers
+
+	sentBeforeCancel int64 // settlements; handOver sets it, and flush reads it
 }
 
 func newSession(c *consumer, conn *amqp.Connection) *session {

@@ -4,6 +4,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/idem-go/idem"
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -15,6 +16,7 @@ import (
 type settler struct {
 	channel *amqp.Channel
 	writing chan struct{} // full while the goroutine runs, and after the end
+	sent    atomic.Int64  // how many settlements are written
 
 	mu   sync.Mutex // protects todo
 	todo []settlement
@@ -39,7 +41,7 @@ func newSettler(channel *amqp.Channel) *settler {
 // is written afterwards.
 func (s *settler) stop() int64 {
 	s.writing <- struct{}{}
-	return int64(s.missing-1) + int64(len(s.settled))
+	return s.sent.Load()
 }
 
 func (s *settler) add(x settlement) {
@@ -67,6 +69,7 @@ func (s *settler) write() {
 		}
 		s.mu.Unlock()
 		s.send(todo)
+		s.sent.Add(int64(len(todo)))
 	}
 }
 

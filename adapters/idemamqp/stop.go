@@ -14,6 +14,10 @@ import (
 const (
 	standInTag = consumerTag + "-stopping"
 
+	// neverHeldBack is how many settlements may follow a cancel without a stand-in. The broker holds
+	// acks back only while 32 commands to the queue are unconfirmed; the rest is a margin.
+	neverHeldBack = 24
+
 	refillTimeout  = closeTimeout / 2
 	refillInterval = 5 * time.Millisecond
 )
@@ -52,7 +56,7 @@ func (s *session) flush() error {
 	}
 	switch {
 	case s.handedOver.Load(): // no consumer is left to cancel
-		if s.settler.removed {
+		if s.settler.removed && settled-s.sentBeforeCancel > neverHeldBack {
 			err = s.cancelStandIn()
 		}
 	case !s.consumer.ordered || grown || s.isLost():
@@ -87,7 +91,8 @@ func (s *session) awaitRefill(settled int64) bool {
 }
 
 // cancelStandIn starts another consumer, only to cancel it. It gets at most one message, and none
-// while a real consumer has room.
+// while a real consumer has room. That message counts a delivery, so the stand-ins of many replicas
+// can use up its delivery limit.
 func (s *session) cancelStandIn() error {
 	lowestPriority := amqp.Table{"x-priority": int32(math.MinInt32)}
 	msgs, err := s.consume(standInTag, 1, lowestPriority)
