@@ -113,9 +113,21 @@ func (t *Table) createOnPostgres(ctx context.Context, tables []string, contended
 		}
 		statements = append(statements, "SET LOCAL search_path = "+t.quotedSchema())
 	}
-	statements = append(statements, tables...)
+	for _, statement := range tables {
+		if strings.Contains(statement, "CREATE INDEX") {
+			statement = fmt.Sprintf(unlessIndexExists, statement)
+		}
+		statements = append(statements, statement)
+	}
 	return t.execAll(ctx, statements)
 }
+
+// unlessIndexExists looks for the index again after the wait for the migration lock. CREATE INDEX IF NOT
+// EXISTS locks the table before it looks, and so deadlocks with a concurrent build that has begun meanwhile.
+// The CREATE TABLE before it has refreshed the session's view of the catalog.
+const unlessIndexExists = `DO $$ BEGIN IF to_regclass(quote_ident(current_schema()) || '.idem_outbox_lanes') IS NULL THEN
+%s;
+END IF; END $$`
 
 func (t *Table) execAll(ctx context.Context, statements []string) error {
 	_, err := sqlcommon.Call(ctx, t.timeout.OrDeadline(ctx), func(ctx context.Context) (struct{}, error) {

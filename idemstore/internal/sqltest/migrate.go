@@ -55,6 +55,46 @@ func (s *Subject) checkMigrateBesideALongTransaction(t *testing.T) {
 	wantError(t, testkit.Receive(t, "Migrate", migrated), nil)
 }
 
+// checkMigrateLeavesAnIndexAlone: a replica that finds the index after its wait for the others doesn't lock the table.
+func (s *Subject) checkMigrateLeavesAnIndexAlone(t *testing.T) {
+	if s.Dialect != "PostgreSQL" {
+		t.Skip("only PostgreSQL builds indexes concurrently")
+	}
+	migrate := s.Maintenance["Outbox.Migrate"]
+	wantError(t, migrate(t.Context()), nil)
+	s.script(t, "DROP TABLE idem_outbox_leases") // so that Migrate has something to create
+	release := s.hold(t, "LOCK payments, idem_outbox IN SHARE UPDATE EXCLUSIVE MODE")
+	migrated, _ := inBackground(t, migrate)
+	wantError(t, testkit.Receive(t, "Migrate", migrated), nil)
+	release()
+}
+
+// checkMigrateBesideAnIndexBuild: three replicas wait in Migrate while an operator builds the index.
+func (s *Subject) checkMigrateBesideAnIndexBuild(t *testing.T) {
+	testkit.Slow(t)
+	if s.Dialect != "PostgreSQL" {
+		t.Skip("only PostgreSQL builds indexes concurrently")
+	}
+	migrate := s.Maintenance["Outbox.Migrate"]
+	wantError(t, migrate(t.Context()), nil)
+	s.script(t, "DROP INDEX idem_outbox_lanes")
+	release := s.hold(t, "LOCK payments, idem_outbox IN ROW EXCLUSIVE MODE")
+	var results []<-chan error
+	for range 3 {
+		migrated, _ := inBackground(t, migrate)
+		results = append(results, migrated)
+	}
+	s.awaitWaiting(t, true)
+	built, _ := inBackground(t, func(ctx context.Context) error {
+		return s.Exec(ctx, "CREATE INDEX CONCURRENTLY idem_outbox_lanes ON idem_outbox (outbox, state, lane, seq) WHERE state <> ''")
+	})
+	testkit.Eventually(t, "the build begins", func() bool { return s.Count("pg_index WHERE indexrelid = to_regclass('idem_outbox_lanes')") > 0 })
+	release()
+	for _, result := range append(results, built) {
+		wantError(t, testkit.Receive(t, "Migrate or the build", result), nil)
+	}
+}
+
 // checkMigrateNamesTheLock: each migration pauses between its waits, and a canceled one says what it waited for.
 func (s *Subject) checkMigrateNamesTheLock(t *testing.T) {
 	testkit.Slow(t)
