@@ -3,6 +3,7 @@
 package dynamostore_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -362,4 +363,48 @@ func (a *app) testThrottledRetries(t *testing.T) {
 	})
 	require.NoError(t, err)
 	assert.Equal(t, 1, a.payments())
+}
+
+// A handler outlasts Receiver.Timeout, and then each step is throttled three times.
+func (a *app) testThrottledAfterTheTimeout(t *testing.T) {
+	for step, c := range map[string]struct {
+		result error
+		takes  time.Duration
+	}{
+		commit:       {nil, 2 * time.Second},
+		"DeleteItem": {assert.AnError, 2 * time.Second}, // the release
+		"PutItem":    {nil, 19 * time.Second},           // the renewal
+	} {
+		a.hook.Store(nil)
+		var runErr error
+		r := idem.Receiver[*idem.AutoAck[string]]{Timeout: time.Second, Handle: func(ctx context.Context, _ *idem.AutoAck[string]) error {
+			_, runErr = a.InTx().Run(ctx, claimOf(step), time.Hour, func(ctx context.Context) ([]byte, error) {
+				a.on(step, 3, func(func() mototest.Response) mototest.Response { return overloaded })
+				time.Sleep(c.takes) // the work, in simulated time
+				_, held, _ := a.Lookup(t.Context(), claimOf(step).ID)
+				assert.True(t, held, step)
+				return nil, cmp.Or(dynamostore.Write(ctx, a.payment()), c.result)
+			})
+			return nil
+		}}
+		require.NoError(t, r.Receive(t.Context(), idem.NewAutoAck(step, idem.ID)))
+		assert.Equal(t, c.result, runErr, step)
+		_, found, _ := a.Lookup(t.Context(), claimOf(step).ID)
+		assert.Equal(t, c.result == nil, found, step)
+	}
+}
+
+// As under Lambda, the Receiver's caller has a deadline, and the table stays throttled.
+func (a *app) testThrottledToTheCallersDeadline(t *testing.T) {
+	r := idem.Receiver[*idem.AutoAck[string]]{Timeout: time.Second}
+	r.Handle = idemstore.Inbox(a.InTx(), "billing", func(ctx context.Context, _ *idem.AutoAck[string]) error {
+		a.setHook(func(string, string, func() mototest.Response) mototest.Response { return overloaded })
+		time.Sleep(6 * time.Second) // the work, in simulated time
+		return dynamostore.Write(ctx, a.payment())
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), 9*time.Second)
+	defer cancel()
+	began := time.Now()
+	require.Error(t, r.Receive(ctx, idem.NewAutoAck("m", idem.ID)))
+	assert.LessOrEqual(t, time.Since(began), 9*time.Second)
 }

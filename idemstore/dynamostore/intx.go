@@ -20,6 +20,7 @@ import (
 	"github.com/idem-go/idem/internal/backoff"
 	"github.com/idem-go/idem/internal/enclosing"
 	"github.com/idem-go/idem/internal/logging"
+	"github.com/idem-go/idem/internal/overtime"
 )
 
 const (
@@ -46,7 +47,7 @@ const (
 // conflicts with another is repeated for a second or two, and a throttled one for 10 seconds, or until
 // the context ends. After that the error is [idem.Transient], like any other refusal. Other throttled
 // requests are repeated for 10 seconds too, in place of the client's retries, and stop at the
-// context's deadline.
+// context's deadline. Once the work has begun, [idem.Receiver.Timeout] ends none of these repeats.
 //
 // A Run inside the work of another one has a transaction of its own, which commits first. If it has
 // the same ID, in the same table, its error wraps [idem.ErrInvalidOption].
@@ -247,6 +248,13 @@ func (t *transaction) send(ctx context.Context, items []types.TransactWriteItem,
 	request := &dynamodb.TransactWriteItemsInput{TransactItems: items}
 	untilDeadline, stop := withOnlyDeadline(ctx)
 	defer stop()
+	untilCanceled, hangUp := context.WithCancel(untilDeadline)
+	defer hangUp()
+	defer context.AfterFunc(ctx, func() {
+		if errors.Is(ctx.Err(), context.Canceled) {
+			hangUp()
+		}
+	})()
 	for began, conflicts, throttles := time.Now(), 0, 0; ; {
 		limited, cancel := detach(ctx)
 		_, err := t.store.client.TransactWriteItems(limited, request, retriesOf(limited))
@@ -258,7 +266,7 @@ func (t *transaction) send(ctx context.Context, items []types.TransactWriteItem,
 		}
 		var pause time.Duration
 		var repeat bool
-		pauseCtx := ctx
+		pauseCtx := untilCanceled
 		switch {
 		case err == nil:
 			t.held = false
@@ -350,9 +358,10 @@ func (t *transaction) release(ctx context.Context) error {
 	return err
 }
 
-// withOnlyDeadline returns a context that ends at the deadline of ctx, but isn't canceled with it.
+// withOnlyDeadline returns a context that ends at the caller's deadline, but isn't canceled with ctx.
+// Receiver.Timeout is no such deadline, since a handler keeps its claim beyond it.
 func withOnlyDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
-	if deadline, ok := ctx.Deadline(); ok {
+	if deadline, ok := overtime.Deadline(ctx); ok {
 		return context.WithDeadline(context.WithoutCancel(ctx), deadline)
 	}
 	return context.WithoutCancel(ctx), func() {}
@@ -368,7 +377,9 @@ func limit(ctx context.Context) (context.Context, context.CancelFunc) {
 // detach is limit for calls that don't end with the request: a caller that hangs up is one that will try
 // again. The repeats still end at the caller's deadline, since Lambda times the function out soon after it.
 func detach(ctx context.Context) (context.Context, context.CancelFunc) {
-	repeating, stop := limit(ctx)
+	untilDeadline, stopDeadline := withOnlyDeadline(ctx)
+	defer stopDeadline()
+	repeating, stop := limit(untilDeadline)
 	defer stop()
 	return context.WithTimeout(context.WithoutCancel(repeating), callTimeout)
 }

@@ -87,6 +87,9 @@ func TestOnMoto(t *testing.T) {
 		"ClaimIsRenewed":         (*app).testClaimIsRenewed,
 		"CopyOfALostRace":        (*app).testCopyOfALostRace,
 		"DeadlineInAPause":       (*app).testDeadlineInAPause,
+
+		"ThrottledAfterTheTimeout":      (*app).testThrottledAfterTheTimeout,
+		"ThrottledToTheCallersDeadline": (*app).testThrottledToTheCallersDeadline,
 	} {
 		t.Run(name, func(t *testing.T) {
 			adaptertest.InBubble(t, func(t *testing.T) { test(newApp(t, moto), t) })

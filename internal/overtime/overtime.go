@@ -26,6 +26,17 @@ type LimitKey struct{}
 // IsOver reports whether the limit of ctx has ended.
 func IsOver(ctx context.Context) bool { return limitOf(ctx).Err() != nil }
 
+// Deadline returns the deadline that ctx would have without Receiver.Timeout.
+func Deadline(ctx context.Context) (time.Time, bool) {
+	deadline, ok := ctx.Deadline()
+	if limit, found := ctx.Value(LimitKey{}).(*context.Context); found && ok {
+		if latest, ok := (*limit).Deadline(); !ok || latest.After(deadline) {
+			return latest, ok
+		}
+	}
+	return deadline, ok
+}
+
 func limitOf(ctx context.Context) context.Context {
 	if limit, ok := ctx.Value(LimitKey{}).(*context.Context); ok {
 		return *limit
