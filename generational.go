@@ -50,6 +50,8 @@ func newGenerational(c config, queue string) *Generational {
 			"it doesn't mean RabbitMQ's durable queues, which need the guard", slog.String("queue", queue))
 		return g
 	}
+	logging.WarnOfUnit(context.Background(), c.logger, "idem.WithWindow", c.window, logging.LeastWindow)
+	logging.WarnOfUnit(context.Background(), c.logger, "idem.WithLease", c.lease, logging.LeastTimeout)
 	if c.clock != nil {
 		g.clock = &steadyClock{clock: c.clock, last: c.clock.Now()}
 	}
@@ -132,7 +134,7 @@ func (g *Generational) warn(ctx context.Context, losses loss, now, horizon time.
 		logging.Log(ctx, g.Logger(), slog.LevelWarn, "idem: the guard is full and forgets ids early",
 			"remembers", horizon, "window", c.window, "max_tracked", c.maxTracked,
 			"hint", fmt.Sprintf("if this rate lasts, use WithMaxTracked(%.0f) or a shorter window; "+
-				"a burst, such as a backlog, needs only its own size and a quarter more", needed))
+				"for a burst, such as a backlog, use 2.5 times its size", needed))
 	}
 	if isDue(claimsEvicted, &g.nextWarning.claimsEvicted) {
 		logging.Log(ctx, g.Logger(), slog.LevelWarn, "idem: the guard has too many claims in flight and drops some, so their duplicates can run",

@@ -620,7 +620,7 @@ func TestAGuardThatForgetsEarlyNamesASizeThatWouldDo(t *testing.T) {
 	needed, err := strconv.Atoi(regexp.MustCompile(`WithMaxTracked\((\d+)\)`).FindStringSubmatch(warnings[0])[1])
 	require.NoError(t, err)
 	require.Less(t, needed, 60_000)
-	require.Contains(t, warnings[0], "a burst, such as a backlog, needs only its own size")
+	require.Contains(t, warnings[0], "for a burst, such as a backlog, use 2.5 times its size")
 	require.Empty(t, flood(needed))
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem/internal/history"
+	"github.com/idem-go/idem/internal/logging"
 	"github.com/idem-go/idem/internal/overtime"
 )
 
@@ -136,7 +137,7 @@ func (r *Receiver[D]) Receive(ctx context.Context, d D) error {
 	}
 	if receives := &r.monitor().receives; !receives.Load() {
 		receives.Store(true)
-		r.checkAttempts(ctx)
+		r.checkSettings(ctx)
 	}
 	handlerCtx := ctx
 	if _, hasDeadline := ctx.Deadline(); hasDeadline || r.Timeout > 0 {
@@ -152,8 +153,8 @@ func (r *Receiver[D]) Receive(ctx context.Context, d D) error {
 // handlers at once. It calls next while a worker is free, from one goroutine.
 //
 // If next returns io.EOF, there will never be more: Consume finishes what it has, which may
-// include retries, and returns nil. If ctx ends, it stops and returns nil. If next returns
-// any other error, it stops and returns that error.
+// include retries, and returns nil. If ctx ends, it stops and returns nil; a stop at the deadline
+// of ctx is logged. If next returns any other error, it stops and returns that error.
 //
 // To stop, Consume requeues all messages that aren't running. Running handlers may go on
 // for Drain; then their context ends, and Consume waits a second for them at most.
@@ -166,7 +167,7 @@ func (r *Receiver[D]) Consume(ctx context.Context, workers int, next func(contex
 	case next == nil:
 		return fmt.Errorf("%w: Consume without next", ErrInvalidReceiver)
 	}
-	r.checkAttempts(ctx)
+	r.checkSettings(ctx)
 	p := newPool(ctx, r, workers)
 	defer p.close()
 	err := p.feed(next)
@@ -174,8 +175,19 @@ func (r *Receiver[D]) Consume(ctx context.Context, workers int, next func(contex
 		r.monitor().setError(err)
 		p.stop()
 	}
+	logging.StopAtDeadline(ctx, r.Logger, "consumer")
 	p.wait()
 	return err
+}
+
+// checkSettings warns, once, of settings that are valid but probably not meant.
+func (r *Receiver[D]) checkSettings(ctx context.Context) {
+	r.checkAttempts(ctx)
+	if !r.monitor().unitsChecked.Swap(true) {
+		logging.WarnOfUnit(ctx, r.Logger, "Receiver.Timeout", r.Timeout, logging.LeastTimeout)
+		logging.WarnOfUnit(ctx, r.Logger, "Receiver.HoldTimeout", r.HoldTimeout, logging.LeastTimeout)
+		logging.WarnOfUnit(ctx, r.Logger, "Receiver.Drain", r.Drain, logging.LeastTimeout)
+	}
 }
 
 // Limits returns the bounds of a Consume with the given number of workers: how many handlers run

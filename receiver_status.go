@@ -99,6 +99,8 @@ type monitor struct {
 	consumes atomic.Int64 // calls of Consume that take messages
 	receives atomic.Bool  // Receive has been called
 
+	unitsChecked atomic.Bool // shared with the Receivers of WithHandle, which have the same settings
+
 	mu          sync.Mutex
 	active      []*activity
 	links       []*Link

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/logging"
 )
 
 // Relay publishes the messages of an outbox, and deletes those that the broker has confirmed.
@@ -98,6 +99,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	if err := r.validate(); err != nil {
 		return err
 	}
+	defer logging.StopAtDeadline(ctx, r.Logger, "relay")
 	stop, endDrain := ctx, func() {}
 	if r.Drain > 0 {
 		ctx, endDrain = withGrace(stop, r.Drain)

@@ -185,6 +185,16 @@ func TestStoreFailuresCauseNoDuplicates(t *testing.T) {
 	}
 }
 
+func TestAStopAtTheContextsDeadlineIsLogged(t *testing.T) {
+	simulate(t, func(t *testing.T, h *harness) {
+		h.start(Relay{})()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.NoError(t, (&Relay{Store: h, Publisher: h.broker(nil), Logger: h.log.Logger(), Drain: time.Second}).Run(ctx))
+		require.Equal(t, 1, h.logged("deadline="))
+	})
+}
+
 func TestStopFinishesTheBatchAndHandsOver(t *testing.T) {
 	simulate(t, func(t *testing.T, h *harness) {
 		stop := h.start(Relay{Publisher: h.broker(func(ctx context.Context, _ Message) error {

@@ -112,6 +112,7 @@ func NewGuard(s Store, name string, opts ...Option) (*Guard, error) {
 	if err := g.validate(); err != nil {
 		return nil, err
 	}
+	logging.WarnOfUnit(context.Background(), g.logger, "idemstore.WithWindow", g.window, logging.LeastWindow)
 	var err error
 	quiet := slog.New(slog.DiscardHandler) // forgetting early does no harm in front of a store
 	g.local, err = idem.NewGenerational(idem.WithWindow(min(g.window, maxLocalWindow)), idem.WithLogger(quiet))

@@ -49,12 +49,16 @@ func MessageID(consumer string, id idem.Identity) ID {
 // last step of a handler, and use [Do] for one that has several. The Receiver warns of a second inbox,
 // and of an error after the commit.
 //
-// A message that is running elsewhere, or whose claim can't be written, is retried without using up
-// MaxAttempts. So are the first two runs of a message that lose their connection, and the first 100
-// that end in a serialization failure, a deadlock, a lock timeout or a timeout of Enqueue, unless
-// the handler has outlasted its context. Each process keeps these counts for an hour. No attempt is
-// used either if Enqueue lacks its table or a privilege, or if the database has become read-only.
-// Wrap the database's errors with %w, since a conflict is recognized only by its error.
+// These failures are retried without using up MaxAttempts:
+//
+//   - The message is running elsewhere, or its claim can't be written.
+//   - Enqueue lacks its table or a privilege, or the database has become read-only.
+//   - The connection is lost, in up to two runs of a message.
+//   - A serialization failure, a deadlock, a lock timeout or a timeout of Enqueue ends the run, in up
+//     to 100 runs of a message.
+//
+// The last two use an attempt if the handler has outlasted its context. Each process keeps their counts
+// for an hour. Wrap the database's errors with %w, since a conflict is recognized only by its error.
 //
 // The consumer's name is part of each claim, so keep it. Claims and window are those of the
 // store's First: a service can switch between the two.
@@ -93,6 +97,7 @@ type inbox struct {
 type inboxState struct {
 	retries         freeRetries
 	missingIDLogged atomic.Bool
+	unitLogged      atomic.Bool
 	fingerprints    fingerprintLog
 	setUpLog        backoff.Throttle
 }
@@ -101,12 +106,21 @@ func newInbox(runner Runner, consumer string, state *inboxState, opts []InboxOpt
 	in := &inbox{runner: runner, consumer: consumer, inboxState: state}
 	in.options.window = defaultInboxWindow
 	if r, ok := runner.(windowed); ok {
-		in.options.window = r.Window()
+		in.options.window, in.options.windowSource = r.Window(), fromRunner
 	}
 	for _, opt := range opts {
 		opt(&in.options)
 	}
+	// A store warns of its own window.
+	if o := &in.options; o.windowSource == fromOption && logging.LacksUnit(o.window, logging.LeastWindow) && !in.unitLogged.Swap(true) {
+		logging.WarnOfUnit(context.Background(), o.logger, "idemstore.WithInboxWindow", o.window, logging.LeastWindow)
+	}
 	return in
+}
+
+// runContext tells the store what the Runner's arguments leave out.
+func (in *inbox) runContext(ctx context.Context, id idem.Identity) context.Context {
+	return inboxmessage.With(ctx, inboxmessage.Message{Consumer: in.consumer, Identity: id, WindowIsDefault: in.options.windowSource == fromDefault})
 }
 
 func (in *inbox) identify(ctx context.Context, d idem.Delivery) (idem.Identity, error) {
@@ -133,8 +147,7 @@ func (in *inbox) receive(ctx context.Context, d idem.Delivery, fingerprint Finge
 		run  handlerRun // the last, since a Runner may repeat the work
 		last handlerResult
 	)
-	runCtx := inboxmessage.With(ctx, inboxmessage.Message{Consumer: in.consumer, Identity: id})
-	duplicate, err := in.runner.Run(runCtx, claim, in.options.window, func(workCtx context.Context) ([]byte, error) {
+	duplicate, err := in.runner.Run(in.runContext(ctx, id), claim, in.options.window, func(workCtx context.Context) ([]byte, error) {
 		err := run.call(ctx, inboxmessage.Without(workCtx), handle)
 		if last = run.resultFor(d, err); last.outcome == idem.Ack {
 			return nil, nil

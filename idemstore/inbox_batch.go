@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore/internal/inboxmessage"
 	"github.com/idem-go/idem/idemstore/internal/sqlerr"
 	"github.com/idem-go/idem/internal/batch"
 )
@@ -124,8 +125,8 @@ func (t *batchTx[D]) run(ctx context.Context, runner BatchRunner) error {
 	if failures := t.identifyAll(ctx); failures != nil {
 		return failures
 	}
-	err := runner.RunBatch(ctx, t.consumer, t.ids, t.options.window, func(workCtx context.Context, first []bool) error {
-		return t.work(ctx, workCtx, first)
+	err := runner.RunBatch(t.runContext(ctx, idem.Identity{}), t.consumer, t.ids, t.options.window, func(workCtx context.Context, first []bool) error {
+		return t.work(ctx, inboxmessage.Without(workCtx), first)
 	})
 	switch {
 	case err == nil, errors.Is(err, errNothingNew):

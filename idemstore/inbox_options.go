@@ -15,12 +15,22 @@ const defaultInboxWindow = 7 * 24 * time.Hour
 // windowed is a Runner that knows how long its store remembers messages.
 type windowed interface{ Window() time.Duration }
 
+// windowSource says where the window of an inbox comes from.
+type windowSource uint8
+
+const (
+	fromDefault windowSource = iota
+	fromRunner
+	fromOption
+)
+
 // InboxOption configures an [Inbox], a [BatchInbox] or a call of [Do].
 type InboxOption func(*inboxOptions)
 
 type inboxOptions struct {
-	window time.Duration
-	logger *slog.Logger
+	window       time.Duration
+	windowSource windowSource
+	logger       *slog.Logger
 
 	fingerprint   Fingerprint    // of WithDoFingerprint
 	fingerprinter *fingerprinter // of WithInboxFingerprint; may be nil
@@ -33,9 +43,10 @@ type fingerprinter struct {
 }
 
 // WithInboxWindow sets how long a handled message is remembered. The default is the store's
-// window, which the Runner reports with a method Window() time.Duration. Without one it is 7 days.
+// window, which the Runner reports with a method Window() time.Duration. Without one it is 7 days,
+// so set this option if you wrap the Runner.
 func WithInboxWindow(d time.Duration) InboxOption {
-	return func(o *inboxOptions) { o.window = d }
+	return func(o *inboxOptions) { o.window, o.windowSource = d, fromOption }
 }
 
 // WithInboxLogger sets the logger for warnings. The default is slog.Default().

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/idem-go/idem"
@@ -16,9 +17,9 @@ import (
 // its result can't be stored or read.
 var ErrNoResult = errors.New("idemstore: the work is done, but its result is not available")
 
-// Once runs fn once for the ID of c, and returns its result. For keep after that, it returns the
-// stored result without calling fn. Use it for RPC methods, webhooks and cron jobs. If c has a
-// Fingerprint, a call with the same ID and another fingerprint gets [ErrMismatch].
+// Once runs fn once for the ID of c, and returns its result. Later calls within the duration keep
+// return the stored result without calling fn. Use it for RPC methods, webhooks and cron jobs. If c has
+// a Fingerprint, a call with the same ID and another fingerprint gets [ErrMismatch].
 //
 // The errors are those of [Runner.Run]. An error of fn isn't stored, and the next call runs fn
 // again, unless the error is [ErrKept]. Once doesn't wait for a call that is under way: it
@@ -53,6 +54,9 @@ func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration
 	if c.Fingerprint.lacksVersion() && !onceFingerprints.noVersion.Swap(true) {
 		logging.Log(ctx, nil, slog.LevelWarn, "idemstore: a fingerprint of Once has the version 0", "hint", noVersionHint)
 	}
+	if logging.LacksUnit(keep, logging.LeastWindow) && !onceUnitLogged.Swap(true) {
+		logging.WarnOfUnit(ctx, nil, "the keep of idemstore.Once", keep, logging.LeastWindow)
+	}
 	var result T
 	var stored []byte
 	var encodeErr error
@@ -85,8 +89,11 @@ func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration
 	return result, encodeErr
 }
 
-// onceFingerprints is shared by all calls of Once, which has no value to keep it in.
-var onceFingerprints fingerprintLog
+// These are shared by all calls of Once, which has no value to keep them in.
+var (
+	onceFingerprints fingerprintLog
+	onceUnitLogged   atomic.Bool
+)
 
 // isRefusal reports whether a Runner has declined the work, as opposed to failing at the claim.
 func isRefusal(err error) bool {

@@ -7,5 +7,7 @@ func ForgetWarnings() {
 	replayChecks.Clear()
 	onceFingerprints = fingerprintLog{}
 	doState.fingerprints = fingerprintLog{}
+	onceUnitLogged.Store(false)
+	doState.unitLogged.Store(false)
 	doState.setUpLog = backoff.Throttle{}
 }

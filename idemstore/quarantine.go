@@ -55,6 +55,7 @@ func Quarantine[D idem.Delivery](store Store, consumer string, handle func(conte
 	if err := q.validate(); err != nil {
 		return refuse[D](err)
 	}
+	logging.WarnOfUnit(context.Background(), q.options.logger, "idemstore.WithQuarantineMaxRun", q.options.maxRun, logging.LeastTimeout)
 	return q.receive
 }
 

@@ -104,6 +104,9 @@ func failureOf(err error) error {
 // failingCommit rolls back work that has succeeded, which is all that a failed commit leaves.
 type failingCommit struct{ idemstore.Runner }
 
+// Window keeps a store from warning that this wrapper hides its window. No claim is committed anyway.
+func (failingCommit) Window() time.Duration { return time.Hour }
+
 func (r failingCommit) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, do work) (*idemstore.Record, error) {
 	return r.Runner.Run(ctx, c, keep, func(ctx context.Context) ([]byte, error) {
 		if _, err := do(ctx); err != nil {

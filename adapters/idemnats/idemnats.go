@@ -58,6 +58,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/logging"
 )
 
 // Receiver handles the messages of a JetStream consumer.
@@ -87,6 +88,7 @@ func Run(ctx context.Context, js jetstream.JetStream, stream, consumer string, r
 	s.ordered = r.Group != nil || running == 1
 	if err := s.open(stopCtx, js, link); err != nil {
 		if ctx.Err() != nil {
+			logging.StopAtDeadline(ctx, r.Logger, "consumer")
 			return nil
 		}
 		return fmt.Errorf("idemnats: consumer %q of stream %q: %w", consumer, stream, explain(js.Conn(), err))

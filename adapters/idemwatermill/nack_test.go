@@ -106,6 +106,18 @@ func TestRunReportsTheConnection(t *testing.T) {
 	})
 }
 
+func TestRunLogsAStopAtItsDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log testkit.Log
+		router := message.NewDefaultRouter(nil)
+		router.AddConsumerHandler("billing", "orders", gochannel.NewGoChannel(gochannel.Config{}, nil), func(*message.Message) error { return nil })
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.NoError(t, Run(ctx, router, &Receiver{Logger: log.Logger()}, nil))
+		require.Len(t, log.Lines("level=INFO", "deadline="), 1)
+	})
+}
+
 func TestTheNacksOfAMessageWithoutAnIDCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t)

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/idem-go/idem/internal/logging"
 )
 
 // Run is router.Run for services with a readiness probe: r.Status().Consuming is true only while
@@ -21,6 +23,7 @@ func Run(ctx context.Context, router *message.Router, r *Receiver, connected fun
 	link := r.NewLink(system)
 	defer link.Close()
 	defer r.NewLink(system) // stays down, and so outweighs the link of New
+	defer logging.StopAtDeadline(ctx, r.Logger, "consumer")
 	ended := make(chan error, 1)
 	go func() { ended <- router.Run(ctx) }()
 	select {

@@ -18,7 +18,7 @@ var errNestedBatch = errkind.New(idem.ErrInvalidOption, "pgstore: a batch can't 
 
 // RunBatch implements [idemstore.BatchRunner].
 func (r *inTx) RunBatch(ctx context.Context, consumer string, messages []idem.Identity, keep time.Duration, work func(context.Context, []bool) error) error {
-	if err := r.checkRun(keep); err != nil {
+	if err := r.checkRun(ctx, keep); err != nil {
 		return err
 	}
 	if transactionOn(ctx, r.pool) != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/errkind"
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
 
 // InTx returns a Runner that does the work in a transaction, and keeps the claim and the
@@ -66,7 +67,7 @@ func (r *inTx) Window() time.Duration { return r.window }
 
 // Run implements [idemstore.Runner].
 func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
-	if err := r.checkRun(keep); err != nil {
+	if err := r.checkRun(ctx, keep); err != nil {
 		return nil, err
 	}
 	c.Token = idemstore.NewToken()
@@ -76,10 +77,11 @@ func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, w
 	return r.run(ctx, &transaction{claim: c, rows: r.layout.RunRows(ctx, c.ID)}, keep, work)
 }
 
-func (r *inTx) checkRun(keep time.Duration) error {
+func (r *inTx) checkRun(ctx context.Context, keep time.Duration) error {
 	if keep <= 0 {
 		return errkind.New(idem.ErrInvalidOption, "pgstore: keep is %v, but must be greater than 0", keep)
 	}
+	sqlcommon.WarnOfHiddenWindow(ctx, r.logger, r.warnedSites, r.window, keep)
 	return r.layout.Check("pgstore")
 }
 

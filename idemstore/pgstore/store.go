@@ -84,6 +84,7 @@ func New(pool *pgxpool.Pool, opts ...Option) *Store {
 	for _, opt := range opts {
 		opt(s)
 	}
+	sqlcommon.WarnOfUnits(s.logger, "pgstore", s.window, s.timeout)
 	s.table = sqlcommon.PostgresTable(s.schema)
 	s.locks = sqlcommon.NewLockSpace(s.schema)
 	s.sql = statementsFor(s.table)

@@ -143,6 +143,7 @@ func (r *inTx) checkRun(ctx context.Context, keep time.Duration) error {
 	case r.isInside(ctx):
 		return errNested
 	}
+	sqlcommon.WarnOfHiddenWindow(ctx, r.logger, &r.warnedSites, r.window, keep)
 	return r.layout.Check("sqlstore")
 }
 

@@ -84,6 +84,7 @@ func New(db *sql.DB, dialect Dialect, opts ...Option) *Store {
 	for _, opt := range opts {
 		opt(s)
 	}
+	sqlcommon.WarnOfUnits(s.logger, "sqlstore", s.window, s.timeout)
 	s.table = s.qualify(sqlcommon.Table)
 	s.sql = s.compileAll()
 	s.sweeper = sqlcommon.Sweeper{Delete: s.sweep, Warn: s.warnSweep, PoolSize: s.writers}

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 // queue hands out its deliveries one by one, and then io.EOF, or waits if it stays open.
@@ -457,4 +458,17 @@ func (b *flakyBroker) empty() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.queue) == 0
+}
+
+func TestAStopAtTheContextsDeadlineIsLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for cancelAfter, lines := range map[time.Duration]int{time.Second: 0, time.Hour: 1} {
+			var log testkit.Log
+			r := Receiver[*delivery]{Logger: log.Logger(), Handle: func(context.Context, *delivery) error { return nil }}
+			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+			time.AfterFunc(cancelAfter, cancel)
+			require.NoError(t, r.Consume(ctx, 1, (&queue{open: true}).next))
+			require.Len(t, log.Lines("level=INFO", "deadline=2000-"), lines)
+		}
+	})
 }

@@ -11,7 +11,9 @@ import (
 // Message is what a claim's ID was made from.
 type Message struct {
 	Consumer string
-	Identity idem.Identity
+	Identity idem.Identity // zero for a batch
+
+	WindowIsDefault bool // neither an option nor the Runner has given the inbox a window
 }
 
 type key struct{}

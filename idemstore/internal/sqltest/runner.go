@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/internal/ctxvalue"
@@ -18,6 +19,27 @@ func (s *Subject) checkRunnerMethods(t *testing.T) {
 	want(t, "window", s.Runner.(interface{ Window() time.Duration }).Window(), Window)
 	_, isStore := s.Runner.(idemstore.Store)
 	want(t, "the Runner is a Store", isStore, true)
+}
+
+// checkHiddenWindow: the store warns once if an inbox has the default window because of a wrapper.
+func (s *Subject) checkHiddenWindow(t *testing.T) {
+	const week = 7 * 24 * time.Hour
+	wrapped := struct{ idemstore.Runner }{s.Runner}
+	do := func(runner idemstore.Runner, opts ...idemstore.InboxOption) (warnings int) {
+		_, err := idemstore.Do(t.Context(), runner, "billing", idem.ID(testkit.Name()), s.pay, opts...)
+		wantError(t, err, nil)
+		return len(s.Log.Lines("level=WARN", "WithInboxWindow"))
+	}
+	_, err := wrapped.Run(t.Context(), idemstore.Claim{}, week, func(ctx context.Context) ([]byte, error) { return nil, s.pay(ctx) })
+	wantError(t, err, nil)
+	want(t, "warnings without a wrapper or an inbox", do(s.Runner), 0)
+	want(t, "warnings with the option", do(wrapped, idemstore.WithInboxWindow(week)), 0)
+
+	batch := idemstore.BatchInbox(struct{ idemstore.BatchRunner }{s.Runner.(idemstore.BatchRunner)}, "billing",
+		func(ctx context.Context, _ []idem.Delivery) error { return s.pay(ctx) }, idem.BatchOptions{})
+	wantError(t, batch(t.Context(), idem.NewAutoAck("m", idem.ID)), nil)
+	want(t, "warnings of a batch", len(s.Log.Lines("WithInboxWindow", "store_window=3h")), 1)
+	want(t, "warnings after another run", do(wrapped), 1)
 }
 
 // checkAfterCommit: hooks wait for the commit, and after it DB is the pool.

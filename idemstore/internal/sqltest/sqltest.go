@@ -53,6 +53,7 @@ type Subject struct {
 func Run(t *testing.T, open func(*testing.T) *Subject) {
 	for name, check := range map[string]func(*Subject, *testing.T){
 		"RunnerMethods":      (*Subject).checkRunnerMethods,
+		"HiddenWindow":       (*Subject).checkHiddenWindow,
 		"AfterCommit":        (*Subject).checkAfterCommit,
 		"StringKeys":         (*Subject).checkStringKeys,
 		"CommitIsReported":   (*Subject).checkCommitIsReported,
@@ -72,6 +73,8 @@ func Run(t *testing.T, open func(*testing.T) *Subject) {
 
 		"MessageThatCostsItsConnection":   (*Subject).checkMessageThatCostsItsConnection,
 		"MigrateBesideALongTransaction":   (*Subject).checkMigrateBesideALongTransaction,
+		"MigrateLeavesAnIndexAlone":       (*Subject).checkMigrateLeavesAnIndexAlone,
+		"MigrateBesideAnIndexBuild":       (*Subject).checkMigrateBesideAnIndexBuild,
 		"MigrateNamesTheLock":             (*Subject).checkMigrateNamesTheLock,
 		"TriggerRefusesCommit":            (*Subject).checkTriggerRefusesCommit,
 		"ConflictsUseNoAttempt":           (*Subject).checkConflictsUseNoAttempt,
