@@ -66,10 +66,10 @@ func WithWindow(d time.Duration) Option {
 // can be in flight: n of each. The guard makes room by dropping the older half of them, with a warning.
 // So count on the newest 40 % of n. The default is 100,000. It must be at least 2.
 //
-// A destination takes no memory for each id. That holds for the first dozen destinations that a
-// guard sees, and usually for several dozen. Later destinations, such as reply queues, are stored
-// with each id, in up to 80 bytes. An idle guard frees no memory, since only its calls drop old
-// ids.
+// The guard stores a destination's name once, and not with each id. That holds for the first dozen
+// destinations that it sees, and usually for several dozen. Later destinations, such as reply queues,
+// are stored with each id, in up to 80 bytes. An idle guard frees no memory, since only its calls
+// drop old ids.
 func WithMaxTracked(n int) Option {
 	return optionFunc(func(c *config) error {
 		if n < 2 {

@@ -80,15 +80,16 @@ func (e BatchErrors) Unwrap() []error {
 // own, which shrink while they fail, and grow when one succeeds. After any other failure, or a
 // timeout, a message's retries run alone.
 //
-// An outage begins when seven more batches of new messages have failed with Transient errors than have
-// succeeded. Calls then pause for up to a second, and batches of retries wait that long to fill. If one
-// tenant can be down, return Transient for just its messages, in BatchErrors, or the others wait with
-// them. If an API has a quota, wait for a rate limiter in handle.
+// While most batches of new messages fail with Transient errors, calls pause for up to a second, and
+// batches of retries wait that long to fill. If one tenant can be down, return Transient for just its
+// messages, in BatchErrors, or the others wait with them. If an API has a quota, wait for a rate limiter
+// in handle.
 //
 // The context of a call has the values of its first message's, and ends when that of any of its
 // messages does. The failures of such a call use no attempt, unless it had just one message. Each call
 // has the whole [Receiver.Timeout]: the time that its messages have waited is added to their deadline,
-// also to one that a wrapper of Handle has set. A message that has waited that long for one is retried later.
+// also to one that a wrapper of Handle has set. A message that has waited for a call for a whole
+// Timeout is retried later.
 //
 // Invalid arguments make each run return a Transient error that wraps [ErrInvalidOption].
 func Batch[D Delivery](handle func(context.Context, []D) error, opts BatchOptions) func(context.Context, D) error {

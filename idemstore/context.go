@@ -23,8 +23,8 @@ func withoutID(ctx context.Context) context.Context { return context.WithValue(c
 
 // IDFrom returns the ID of the claim whose work ctx belongs to, in the form of a UUID.
 // It is the same for every run, so the work passes it on as the idempotency key of a
-// call elsewhere. Otherwise it is empty: the handler of a message passes on the message's id
-// instead.
+// call elsewhere. It is empty outside such work. The handler of a message passes on the
+// message's id instead.
 func IDFrom(ctx context.Context) string {
 	id, ok := ctxvalue.Get[ID](ctx, idKey{})
 	if !ok {

@@ -13,6 +13,10 @@ import "github.com/idem-go/idem"
 // HashedClaims and OrderedClaims don't see each other's claims. To go from one to the other, first
 // deploy HashedAndOrderedClaims, and wait until every replica has had it for the longest window of any
 // live claim. Otherwise handled messages count as new.
+//
+// On MySQL with ordered keys, a batch or First that has waited for a duplicate that is then rolled back
+// can deadlock, or block its queue's newer messages until it commits. So during a switch, commit
+// rather than roll back after First has reported a duplicate.
 type ClaimLayout uint8
 
 // The layouts.

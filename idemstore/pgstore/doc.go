@@ -8,6 +8,6 @@
 //     guard that all consumers share.
 //   - An [Outbox] keeps the messages that a transaction publishes.
 //
-// It needs PostgreSQL 14 or newer. A pool of one connection is enough, and a pgbouncer may
+// It needs PostgreSQL 14 or newer. Each run needs only one connection, and a pgbouncer may
 // be in transaction mode.
 package pgstore
