@@ -12,6 +12,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/httpkey"
 )
 
 const selectorHelp = `A store keeps only a hash of the names, so they must be exactly those that the service uses:
@@ -51,7 +52,7 @@ type work struct {
 	name        string
 	description string
 	candidates  []candidate
-	withoutCR   *work // what the argument names without a final CR, if it has one
+	fallback    *work // what the argument names if it has no claim as it is written; may be nil
 }
 
 // candidate is a claim that a piece of work may have.
@@ -66,15 +67,26 @@ func (s *selector) parse(args []string) ([]work, error) {
 	works := make([]work, len(args))
 	for i, arg := range args {
 		var err error
-		if works[i], err = s.parseOne(arg); err == nil && trimCR(arg) != arg {
-			works[i].withoutCR = new(work)
-			*works[i].withoutCR, err = s.parseOne(trimCR(arg))
-		}
-		if err != nil {
+		if works[i], err = s.parseWithFallback(arg); err != nil {
 			return nil, exitError{err, exitUsage}
 		}
 	}
 	return works, nil
+}
+
+// parseWithFallback also reads arg without a final CR, and a key without the quotes of its header.
+func (s *selector) parseWithFallback(arg string) (work, error) {
+	w, err := s.parseOne(arg)
+	bare := trimCR(arg)
+	if key, ok := httpkey.Parse(bare); ok && s.endpoint != "" {
+		bare = key
+	}
+	if err != nil || bare == arg {
+		return w, err
+	}
+	fallback, err := s.parseOne(bare)
+	w.fallback = &fallback
+	return w, err
 }
 
 func (s *selector) parseOne(arg string) (work, error) {
@@ -144,8 +156,8 @@ func (w work) claims(ctx context.Context, store idemstore.Store) (rows []claimRo
 			rows = append(rows, row)
 		}
 	}
-	if len(rows) == 0 && w.withoutCR != nil {
-		return w.withoutCR.claims(ctx, store)
+	if len(rows) == 0 && w.fallback != nil {
+		return w.fallback.claims(ctx, store)
 	}
 	return rows, nil
 }

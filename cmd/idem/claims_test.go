@@ -162,6 +162,20 @@ func TestAForgottenRequestRunsAgain(t *testing.T) {
 	})
 }
 
+func TestAKeyIsFoundAsItsHeaderHasIt(t *testing.T) {
+	eachStore(t, func(t *testing.T, sh shell, store idemstore.Inspector) {
+		id := func(key string) idemstore.ID { return idemstore.NewID("http", "pay", "alice", key) }
+		for _, key := range []string{`k1`, `a"b`, `k2`, `"k2"`} {
+			handled(t, store, idemstore.Claim{ID: id(key), Token: idemstore.NewToken()})
+		}
+		show := []string{"claims", "show", "--endpoint", "pay", "--scope", "alice"}
+		for arg, key := range map[string]string{`"k1"`: `k1`, `"k1";v=1`: `k1`, "\"k1\"\r": `k1`, `"a\"b"`: `a"b`, `"k2"`: `"k2"`} {
+			require.ElementsMatch(t, []string{id(key).Key()}, field(sh.json(t, 0, append(show, arg)...), "provider_key"), arg)
+		}
+		sh.run(t, exitNotFound, append(show, `"k3"`)...)
+	})
+}
+
 func TestUnfinishedClaimsAreResolved(t *testing.T) {
 	eachStore(t, func(t *testing.T, sh shell, store idemstore.Inspector) {
 		handled(t, store, messageClaim("done"))
