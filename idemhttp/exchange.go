@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/idem-go/idem"
@@ -50,7 +51,16 @@ func (x *exchange) readRequest() (err error) {
 	return nil
 }
 
+// isGRPC reports whether the request is one of gRPC or gRPC-Web, whose failures have the status 200.
+func (x *exchange) isGRPC() bool {
+	return strings.HasPrefix(strings.ToLower(x.r.Header.Get("Content-Type")), "application/grpc")
+}
+
 func (x *exchange) serve() error {
+	if x.isGRPC() {
+		x.warnOnce("gRPC reports failures with the status 200, so a failed call commits and its retry doesn't run; " +
+			"call idemstore.Once in the method instead")
+	}
 	if err := x.readRequest(); err != nil {
 		x.refuse(x.problemOf(err))
 		return nil

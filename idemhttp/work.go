@@ -85,7 +85,7 @@ func (x *exchange) callHandler(ctx context.Context) {
 	case buf.status != 0:
 	case x.call.err != nil:
 		x.call.unrendered = true
-	case ctx.Err() == nil:
+	case ctx.Err() == nil && !x.isGRPC():
 		x.warnOnce("the handler wrote nothing, which counts as 200 and commits its work; " +
 			"write a status; under gin or echo use idemgin or idemecho, and under fiber don't use adaptor.HTTPMiddleware, " +
 			"which runs the handler after the commit")

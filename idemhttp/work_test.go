@@ -119,6 +119,20 @@ func TestTrapsAreLoggedOnce(t *testing.T) {
 }
 
 // An error without a status rolls the work back.
+func TestGRPCIsWarnedOfOnce(t *testing.T) {
+	for contentType, want := range map[string]string{
+		"application/grpc": "idemstore.Once", "application/grpc-web+proto": "idemstore.Once", "Application/GRPC+json": "idemstore.Once",
+		"application/proto": "wrote nothing", // Connect's own protocol has its failures in the status
+	} {
+		s := serve(t, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Grpc-Status", "14") })
+		for _, k := range []string{"k1", "k2"} {
+			assert.Equal(t, ran(200, ""), s.post(key(k), header("Content-Type", contentType)))
+		}
+		assert.Len(t, s.logs.Lines("idemhttp"), 1, contentType)
+		assert.Len(t, s.logs.Lines(want), 1, contentType)
+	}
+}
+
 func TestServeLeavesAnErrorToItsCaller(t *testing.T) {
 	for _, want := range []error{io.EOF, fmt.Errorf("other work: %w", idemstore.ErrRunning)} {
 		s, w, calls := serve(t, nil), httptest.NewRecorder(), 0
