@@ -77,7 +77,7 @@ func webhook(pool *pgxpool.Pool, runner idemstore.Runner, verify func(*http.Requ
 			http.Error(w, "the event is invalid", http.StatusBadRequest)
 			return
 		}
-		ctx, cancel := context.WithTimeout(r.Context(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 10*time.Second) // the sender may hang up sooner
 		defer cancel()
 		claim := idemstore.Claim{ID: idemstore.NewID("refund-webhook", event.ID)}
 		_, err = idemstore.Once(ctx, runner, claim, keep, func(ctx context.Context) (struct{}, error) {

@@ -196,6 +196,17 @@ func TestAWebhookAppliesEachEventOnce(t *testing.T) {
 	assert.Equal(t, 1000, s.number("SELECT sum(cents) FROM refunds"))
 }
 
+func TestAWebhookOutlastsASenderThatHangsUp(t *testing.T) {
+	s := newShop(t)
+	ctx, hangUp := context.WithCancel(t.Context())
+	verify := func(*http.Request) (Event, error) {
+		hangUp()
+		return Event{ID: "e1", Cents: 500}, nil
+	}
+	webhook(s.pool, s.InTx(pgx.TxOptions{}), verify)(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/", nil))
+	assert.Equal(t, 1, s.number("SELECT count(*) FROM refunds"))
+}
+
 func TestACallUnderInTxInsideAHandlerIsWarnedOf(t *testing.T) {
 	s := newShop(t)
 	for warnings, step := range []func(context.Context) (int, error){
