@@ -83,6 +83,13 @@ var formats = map[string]struct {
 		"d1": {message("", "id=d1"), message("", `id="d1"`), message("", `id={"schema":{"type":"string"},"payload":"d1"}`)},
 		"":   {message(`{"op":"u","after":{"id":1}}`), message("", "id=null"), message("", `id={"schema":{},"payload":null}`)},
 	}, messages{"Debezium": {message("", `id="d1`)}}},
+	"DebeziumChange": {idemid.DebeziumChange, messages{
+		"29274832-13de6199757afd25df61cfdb56148dbfa941f20147f33f32ab83b31581e370d6": {message(`{"source":"/debezium/postgresql/shop",` +
+			`"iodebeziumlsn":"29274832","iodebeziumdb":"shop","iodebeziumschema":"public","iodebeziumtable":"orders","iodebeziumop":"c","data":{"after": {"id":1}}}`)},
+		"154-68c0cbad59717f2c8d8694e31c4bea165755b54dfde1c01e0caa5d8d74bafaae": {message(`{"source":"/debezium/mysql/shop",` +
+			`"iodebeziumfile":"bin.000003","iodebeziumpos":154,"iodebeziumrow":2,"data":{"schema":{},"payload":{"after":{"id":1}}}}`)},
+		"": {message(""), message(cloudEvent)}, // a tombstone, and an event without a position
+	}, messages{"not a JSON object": {message("avro")}}},
 	"MassTransit": {idemid.MassTransit, messages{
 		"m0": {message(bom+massTransit, "MessageId=m0")},
 		"m1": {message(massTransit), message(massTransit, "MessageId=m0"), message(`{"messageId":"own"}`, "MessageId=m1"), message("<raw/>", "MessageId=m1")},

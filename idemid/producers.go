@@ -12,15 +12,8 @@ import (
 // binary mode and the structured mode in JSON. An event that lacks either attribute fails, as does
 // a batch of events.
 //
-// Debezium's CloudEvents converter gives many rows one id. That logs a warning, and docs/ids.md has
-// a Func for such events.
-//
-// The converter takes its id from the position in the database's log, which the rows of a snapshot
-// or of one statement can share. With the Func of docs/ids.md, a change that is sent again keeps
-// its id. A snapshot that starts over has a new position, so its rows are handled again. Tombstones
-// and the rows of an incremental snapshot have no position, and get the adapter's default id.
-// MySQL's binlog_transaction_compression gives a whole transaction one position, so if that
-// transaction makes the same change twice, the second change is lost.
+// Debezium's CloudEvents converter gives many rows one id. That logs a warning; use [DebeziumChange]
+// for such events.
 func CloudEvents(m Message) (string, error) { return named("CloudEvents", cloudEvent, m) }
 
 // cloudEventPrefixes are those of the bindings for Kafka, for NATS and HTTP, and for AMQP.
@@ -56,7 +49,7 @@ func cloudEventID(source, id string) (string, error) {
 
 // Debezium reads the id of the outbox row that Debezium's outbox event router puts in the header
 // "id". The id is the same with Kafka Connect's default header converter and with its JSON
-// converter. Plain change events have no id.
+// converter. Plain change events have no such id; see [DebeziumChange].
 //
 // Outbox tables that share a topic need ids that don't overlap.
 func Debezium(m Message) (string, error) {

@@ -34,6 +34,6 @@ func warnIfNil(id string) string {
 func warnIfLogPosition(source, id string) {
 	if strings.HasPrefix(source, "/debezium/") && strings.HasPrefix(id, "name:") {
 		warnOnce("Debezium gives all rows of a snapshot or statement one CloudEvents id, so all but one are skipped", id,
-			"read the id with the Func for Debezium in docs/ids.md")
+			"read the id with idemid.DebeziumChange")
 	}
 }

@@ -29,5 +29,5 @@ func TestSharedIDsAreLoggedOnce(t *testing.T) {
 		assert.Contains(t, warnings(read, body(nilUUID), nilUUID), "the nil UUID", i)
 		assert.Empty(t, warnings(read, body("a"), "a"), i)
 	}
-	assert.Contains(t, warnings(CloudEvents, `{"specversion":"1.0","source":"/debezium/mysql/shop","id":"name:shop;file:bin.000003;pos:154"}`, ""), "Debezium")
+	assert.Contains(t, warnings(CloudEvents, `{"specversion":"1.0","source":"/debezium/mysql/shop","id":"name:shop;file:bin.000003;pos:154"}`, ""), "idemid.DebeziumChange")
 }
