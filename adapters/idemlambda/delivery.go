@@ -35,6 +35,17 @@ var _ interface {
 	idem.SystemNamer
 } = (*Delivery)(nil)
 
+// NewDelivery returns a delivery without Lambda, for a handler's unit test. It is settled as in an
+// invocation, and [Delivery.Settled] shows how. Its queue is the end of msg.EventSourceARN. Its id is
+// as under [SQS] with these options; if one is invalid, Identity returns the error.
+func NewDelivery(msg events.SQSMessage, opts ...Option) *Delivery {
+	f := &function{receiver: new(Receiver), id: defaultID(nil)}
+	if err := f.apply(opts); err != nil {
+		f.id = func(*Delivery) (string, error) { return "", err }
+	}
+	return newDelivery(f, msg)
+}
+
 func newDelivery(f *function, msg events.SQSMessage) *Delivery {
 	d := &Delivery{function: f, msg: msg, queue: msg.EventSourceARN[strings.LastIndexByte(msg.EventSourceARN, ':')+1:], firstID: msg.MessageId}
 	if carried := d.attribute(adapter.FirstIDHeader); carried != "" {

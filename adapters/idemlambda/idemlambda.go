@@ -79,10 +79,8 @@ func newFunction(r *Receiver, workers int, opts []Option) (*function, error) {
 		return nil, fmt.Errorf("%w: idemlambda.SQS with %d workers, must be at least 1", idem.ErrInvalidReceiver, workers)
 	}
 	f := &function{receiver: r, workers: workers, id: defaultID(r.Logger)}
-	for _, opt := range opts {
-		if err := opt(f); err != nil {
-			return nil, err
-		}
+	if err := f.apply(opts); err != nil {
+		return nil, err
 	}
 	return f, r.Validate()
 }

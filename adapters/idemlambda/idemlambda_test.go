@@ -67,6 +67,25 @@ func (f *function) failures(ctx context.Context, t *testing.T, workers int, e ev
 
 func succeed(context.Context, *idemlambda.Delivery) error { return nil }
 
+func TestNewDeliveryNeedsNoServer(t *testing.T) {
+	msg := events.SQSMessage{MessageId: "m1", Body: `{"event":"e1"}`, EventSourceARN: "arn:aws:sqs:eu-central-1:123456789012:orders"}
+	for outcome, result := range map[idem.Outcome]error{
+		idem.Ack: nil, idem.Requeue: idem.WithOutcome(errDeclined, idem.Requeue), idem.Reject: idem.WithOutcome(errDeclined, idem.Reject),
+	} {
+		d := idemlambda.NewDelivery(msg)
+		r := &idemlambda.Receiver{Handle: func(context.Context, *idemlambda.Delivery) error { return result }}
+		assert.Equal(t, result == nil, r.Receive(t.Context(), d) == nil)
+		assert.Equal(t, outcome, d.Settled())
+	}
+	for want, opts := range map[string][]idemlambda.Option{"m1": nil, "e1": {idemlambda.WithIDFrom(idemid.JSON("event"))}} {
+		id, err := idemlambda.NewDelivery(msg, opts...).Identity()
+		require.NoError(t, err)
+		assert.Equal(t, idem.IDAt(want, "orders"), id)
+	}
+	_, err := idemlambda.NewDelivery(msg, idemlambda.WithIDFrom(nil)).Identity()
+	require.ErrorIs(t, err, idem.ErrInvalidOption)
+}
+
 func TestNoFailureIsDeleted(t *testing.T) {
 	for name, fail := range map[string]func(context.Context, *idemlambda.Delivery) error{
 		"error":             func(context.Context, *idemlambda.Delivery) error { return errDeclined },

@@ -17,6 +17,15 @@ import (
 // Option changes how [SQS] handles messages.
 type Option func(*function) error
 
+func (f *function) apply(opts []Option) error {
+	for _, opt := range opts {
+		if err := opt(f); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // WithBatchItemFailures makes an invocation succeed, and return the list of the messages that weren't
 // handled. SQS then delivers only those again.
 //

@@ -32,6 +32,17 @@ var _ interface {
 	idem.SystemNamer
 } = (*Delivery)(nil)
 
+// NewDelivery returns a delivery without a server, for a handler's unit test. Ack, Requeue and Reject
+// succeed, and [Delivery.Settled] shows which was called. Given the subscription's full name, its
+// identity is as under [Run] with these options; if one is invalid, Identity returns the error.
+func NewDelivery(subscription string, msg *pubsub.Message, opts ...Option) *Delivery {
+	s := &source{name: subscription, id: defaultID(), stream: context.Background()}
+	if err := s.apply(opts); err != nil {
+		s.id = func(*Delivery) (string, error) { return "", err }
+	}
+	return &Delivery{source: s, msg: msg, ack: make(chan bool, 1)}
+}
+
 // Msg returns the message. Don't call its Ack or Nack, which the Receiver wouldn't notice.
 func (d *Delivery) Msg() *pubsub.Message { return d.msg }
 
@@ -77,6 +88,9 @@ func (d *Delivery) Requeue(context.Context, error) error {
 // Reject publishes the message to the topic of [WithDeadLetterTopic], and acks it.
 func (d *Delivery) Reject(ctx context.Context, cause error) error {
 	return d.settlement.Settle(idem.Reject, func() error {
+		if d.source.client == nil {
+			return nil
+		}
 		if !d.HasDeadLetters() {
 			return errors.New("idempubsub: a message can't be rejected without WithDeadLetterTopic")
 		}

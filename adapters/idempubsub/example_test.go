@@ -2,6 +2,7 @@ package idempubsub_test
 
 import (
 	"context"
+	"log"
 	"time"
 
 	"cloud.google.com/go/pubsub/v2"
@@ -11,6 +12,18 @@ import (
 	"github.com/idem-go/idem/idemstore"
 )
 
+// The subscription "billing" and the topic "billing-dead" must exist.
+func Example() {
+	var (
+		client *pubsub.Client   // from pubsub.NewClient
+		inTx   idemstore.Runner // from your store's InTx
+	)
+	bill := func(context.Context, *idempubsub.Delivery) error { return nil } // writes through the transaction
+	if err := consume(context.Background(), client, inTx, bill); err != nil {
+		log.Print(err)
+	}
+}
+
 func consume(ctx context.Context, client *pubsub.Client, inTx idemstore.Runner, bill func(context.Context, *idempubsub.Delivery) error) error {
 	receiver := &idempubsub.Receiver{
 		Handle:      idemstore.Inbox(inTx, "billing", bill),
@@ -19,6 +32,6 @@ func consume(ctx context.Context, client *pubsub.Client, inTx idemstore.Runner, 
 		Drain:       15 * time.Second,
 	}
 	return idempubsub.Run(ctx, client, "billing", receiver, 16, // until ctx ends
-		idempubsub.WithIDFrom(idemid.Required(idemid.Header("order-id"))),
+		idempubsub.WithIDFrom(idemid.Required(idemid.Header("event-id"))),
 		idempubsub.WithDeadLetterTopic("billing-dead"))
 }

@@ -120,8 +120,8 @@ func Run(ctx context.Context, client *pubsub.Client, subscription string, r *Rec
 
 // source passes the messages of the client's callbacks to Consume.
 type source struct {
-	client      *pubsub.Client
-	name        string // of the subscription, in full
+	client      *pubsub.Client // nil under NewDelivery
+	name        string         // of the subscription, in full
 	logger      *slog.Logger
 	id          func(*Delivery) (string, error)
 	deadLetters string // the topic, or ""
@@ -140,10 +140,8 @@ func newSource(client *pubsub.Client, name string, r *Receiver, opts []Option) (
 		client: client, name: name, logger: r.Logger, id: defaultID(),
 		publisher: &Publisher{client: client, logger: r.Logger}, deliveries: make(chan *Delivery),
 	}
-	for _, opt := range opts {
-		if err := opt(s); err != nil {
-			return nil, err
-		}
+	if err := s.apply(opts); err != nil {
+		return nil, err
 	}
 	if s.deadLetters == "" && r.MaxAttempts > 0 {
 		return nil, fmt.Errorf("%w: MaxAttempts is %d, but without WithDeadLetterTopic no message can be rejected", idem.ErrInvalidReceiver, r.MaxAttempts)

@@ -17,6 +17,15 @@ import (
 // Option changes how [Run] handles messages.
 type Option func(*source) error
 
+func (s *source) apply(opts []Option) error {
+	for _, opt := range opts {
+		if err := opt(s); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // WithIDFrom takes the id that the publisher has put into the attributes or the data, as in
 // WithIDFrom(idemid.CloudEvents). A message without one has Pub/Sub's id. An error of read is a failure
 // of that message.

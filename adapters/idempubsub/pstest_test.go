@@ -229,10 +229,10 @@ func TestRollingDeploy(t *testing.T) {
 	s.SetTimeNowFunc(func() time.Time { return now }) // no lease expires
 	s.lateNacks.Store(true)
 	deploytest.Check(t, deploytest.Queue[*idempubsub.Delivery]{
-		Publish: func(id string) { s.publish(map[string]string{"order-id": id}) },
+		Publish: func(id string) { s.publish(map[string]string{"event-id": id}) },
 		Run: func(ctx context.Context, r *idempubsub.Receiver) error {
 			return idempubsub.Run(ctx, s.client, "billing", r, 16,
-				idempubsub.WithIDFrom(idemid.Required(idemid.Header("order-id"))), idempubsub.WithDeadLetterTopic("billing-dead"))
+				idempubsub.WithIDFrom(idemid.Required(idemid.Header("event-id"))), idempubsub.WithDeadLetterTopic("billing-dead"))
 		},
 		Remaining: s.unacked,
 		Held: func() bool {
@@ -354,6 +354,25 @@ func TestATopicWithoutASubscriptionDropsNothing(t *testing.T) {
 	assert.Len(t, letter.Attributes, 100)
 }
 
+func TestNewDeliveryNeedsNoServer(t *testing.T) {
+	msg := &pubsub.Message{ID: "m1", Data: []byte(`{"event":"e1"}`)}
+	for outcome, result := range map[idem.Outcome]error{
+		idem.Ack: nil, idem.Requeue: idem.WithOutcome(errDeclined, idem.Requeue), idem.Reject: idem.WithOutcome(errDeclined, idem.Reject),
+	} {
+		d := idempubsub.NewDelivery(subscriptions+"billing", msg)
+		r := &idempubsub.Receiver{Handle: func(context.Context, *idempubsub.Delivery) error { return result }}
+		assert.Equal(t, result == nil, r.Receive(t.Context(), d) == nil)
+		assert.Equal(t, outcome, d.Settled())
+	}
+	for want, opts := range map[string][]idempubsub.Option{"m1": nil, "e1": {idempubsub.WithIDFrom(idemid.JSON("event"))}} {
+		id, err := idempubsub.NewDelivery(subscriptions+"billing", msg, opts...).Identity()
+		require.NoError(t, err)
+		assert.Equal(t, idem.IDAt(want, subscriptions+"billing"), id)
+	}
+	_, err := idempubsub.NewDelivery(subscriptions+"billing", msg, idempubsub.WithIDFrom(nil)).Identity()
+	require.ErrorIs(t, err, idem.ErrInvalidOption)
+}
+
 // The roles of a subscriber and a publisher allow neither of these calls.
 func TestREADME(t *testing.T) {
 	t.Parallel()
@@ -365,12 +384,12 @@ func TestREADME(t *testing.T) {
 			if d.Header("card") != "" {
 				return idem.WithOutcome(errDeclined, idem.Reject)
 			}
-			bills.Add(d.Header("order-id"))
+			bills.Add(d.Header("event-id"))
 			return nil
 		})
 	})
-	ids := []string{s.publish(map[string]string{"order-id": "1"}), s.publish(map[string]string{"Order-ID": "1"}),
-		s.publish(map[string]string{"order-id": "2", "card": "stolen", "idem-error": "an earlier one"})}
+	ids := []string{s.publish(map[string]string{"event-id": "1"}), s.publish(map[string]string{"Event-ID": "1"}),
+		s.publish(map[string]string{"event-id": "2", "card": "stolen", "idem-error": "an earlier one"})}
 	testkit.Eventually(t, "all are acked", func() bool {
 		return !slices.ContainsFunc(ids, func(id string) bool { return s.Message(id).Acks == 0 })
 	})
@@ -378,7 +397,7 @@ func TestREADME(t *testing.T) {
 	assert.Equal(t, []string{"1"}, bills.Items())
 	require.Len(t, s.deadLetters(), 1)
 	assert.Equal(t, map[string]string{
-		"order-id": "2", "card": "stolen", "idem-origin": subscriptions + "billing/" + ids[2], "idem-deliveries": "1",
+		"event-id": "2", "card": "stolen", "idem-origin": subscriptions + "billing/" + ids[2], "idem-deliveries": "1",
 		"idem-error": "attempt 1 failed: declined", "idem-read-id": "2",
 	}, s.dead[0].Attributes)
 }
