@@ -3,9 +3,41 @@ package idemoutbox_test
 import (
 	"context"
 	"fmt"
+	"log"
+	"time"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemtest"
 )
+
+// The work enqueues an event in its transaction, and a relay publishes the event after the commit.
+func Example() {
+	db := idemtest.NewDB() // in a service, the InTx and the outbox of pgstore or sqlstore
+	outbox := db.Outbox("billing")
+	ctx, stop := context.WithCancel(context.Background())
+	_, err := idemstore.Do(ctx, db, "billing", idem.IDAt("order-1-placed", "orders"), func(ctx context.Context) error {
+		return outbox.Enqueuer().Enqueue(ctx, idemoutbox.Message{Topic: "billed", Key: "ada", Body: []byte("order-1")})
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	// In a service, the publisher comes from an adapter's NewPublisher.
+	publisher := idemoutbox.PublisherFunc(func(_ context.Context, msgs []idemoutbox.Message) []error {
+		for _, m := range msgs {
+			fmt.Printf("%s: %s\n", m.Topic, m.Body)
+		}
+		return make([]error, len(msgs))
+	})
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher, Drain: 5 * time.Second}
+	stop() // so Run only drains; a service calls Run in a goroutine, and stops it after its handlers
+	if err := relay.Run(ctx); err != nil {
+		log.Fatal(err)
+	}
+	// Output: billed: order-1
+}
 
 // A publisher marks only what no retry can mend. The relay retries every other error.
 func ExamplePermanent() {

@@ -3,6 +3,7 @@ package dynamostore_test
 import (
 	"context"
 	"errors"
+	"log"
 	"net/http"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -12,6 +13,20 @@ import (
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/idemstore/dynamostore"
 )
+
+// An endpoint spends one credit for each Idempotency-Key. The credit, the key and the response are
+// committed in one transaction.
+func Example() {
+	var (
+		client *dynamodb.Client           // from dynamodb.NewFromConfig
+		user   func(*http.Request) string // from your authentication
+	)
+	handler, err := payments(context.Background(), client, user)
+	if err != nil {
+		log.Fatal(err)
+	}
+	http.Handle("POST /payments", handler)
+}
 
 func payments(ctx context.Context, client *dynamodb.Client, user func(*http.Request) string) (http.Handler, error) {
 	store := dynamostore.New(client, "idem_claims", dynamostore.WithReruns(12))
