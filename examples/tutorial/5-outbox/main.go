@@ -31,7 +31,7 @@ func main() {
 		}
 		return make([]error, len(events)) // each is confirmed
 	})
-	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher, Drain: 10 * time.Second}
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher, Drain: 5 * time.Second}
 	relayCtx, stopRelay := context.WithCancel(context.WithoutCancel(ctx))
 	relayed := make(chan error, 1)
 	go func() { relayed <- relay.Run(relayCtx) }()
