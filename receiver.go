@@ -184,6 +184,7 @@ func (r *Receiver[D]) Consume(ctx context.Context, workers int, next func(contex
 func (r *Receiver[D]) checkSettings(ctx context.Context) {
 	r.checkAttempts(ctx)
 	if !r.monitor().unitsChecked.Swap(true) {
+		r := cmp.Or(r.origin, r) // an adapter may give its copy a HoldTimeout of a nanosecond
 		logging.WarnOfUnit(ctx, r.Logger, "Receiver.Timeout", r.Timeout, logging.LeastTimeout)
 		logging.WarnOfUnit(ctx, r.Logger, "Receiver.HoldTimeout", r.HoldTimeout, logging.LeastTimeout)
 		logging.WarnOfUnit(ctx, r.Logger, "Receiver.Drain", r.Drain, logging.LeastTimeout)

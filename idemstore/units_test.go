@@ -57,3 +57,12 @@ func TestADurationWithoutAUnitIsLoggedOnce(t *testing.T) {
 		assert.Len(t, log.Lines("level=WARN", c.setting, "value=600ns"), 1, c.setting)
 	}
 }
+
+// idemlambda gives its copy of the Receiver such a HoldTimeout.
+func TestTheDurationsOfAnAdaptersCopyAreNotLogged(t *testing.T) {
+	var log testkit.Log
+	r := (&idem.Receiver[idem.Delivery]{Logger: log.Logger()}).WithHandle(func(context.Context, idem.Delivery) error { return nil })
+	r.HoldTimeout = time.Nanosecond
+	assert.NoError(t, r.Receive(t.Context(), idem.NewAutoAck("m", idem.ID)))
+	assert.Empty(t, log.String())
+}
