@@ -10,6 +10,7 @@ import (
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	"github.com/idem-go/idem/internal/backoff"
 )
 
 // migrateAttempts allows for other nodes that create the schema and the tables at the same
@@ -45,6 +46,8 @@ func (t *Table) mend(ctx context.Context, contended bool) error {
 		case attempt == migrateAttempts:
 			return cmp.Or(err, fault)
 		case errors.Is(fault, ErrInvalidIndex):
+			// A concurrent build releases its lock just before the commit that makes the index valid.
+			backoff.Sleep(ctx, time.Duration(attempt)*500*time.Millisecond)
 			if err = t.awaitIndexBuild(ctx); err != nil {
 				err = fmt.Errorf("%w: %w", fault, err)
 			}
