@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261228033411-1980a56d5207
+require github.com/idem-go/idem v0.0.0-20261228235131-2a511f47865b
