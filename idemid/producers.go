@@ -49,7 +49,7 @@ func cloudEventID(source, id string) (string, error) {
 
 // Debezium reads the id of the outbox row that Debezium's outbox event router puts in the header
 // "id". The id is the same with Kafka Connect's default header converter and with its JSON
-// converter. Plain change events have no such id; see [DebeziumChange].
+// converter. For change events as CloudEvents, see [DebeziumChange].
 //
 // Outbox tables that share a topic need ids that don't overlap.
 func Debezium(m Message) (string, error) {

@@ -44,7 +44,7 @@ type fingerprinter struct {
 
 // WithInboxWindow sets how long a handled message is remembered. The default is the store's
 // window, which the Runner reports with a method Window() time.Duration. Without one it is 7 days,
-// so set this option if you wrap the Runner.
+// so set this option if you wrap the Runner, or use [ClaimFirst].
 func WithInboxWindow(d time.Duration) InboxOption {
 	return func(o *inboxOptions) { o.window, o.windowSource = d, fromOption }
 }

@@ -47,7 +47,7 @@ const (
 // conflicts with another is repeated for a second or two, and a throttled one for 10 seconds, or until
 // the context ends. After that the error is [idem.Transient], like any other refusal. Other throttled
 // requests are repeated for 10 seconds too, in place of the client's retries, and stop at the
-// context's deadline. Once the work has begun, [idem.Receiver.Timeout] ends none of these repeats.
+// context's deadline. Once work has begun under a Receiver, only the deadline of that Receiver's caller counts.
 //
 // A Run inside the work of another one has a transaction of its own, which commits first. If it has
 // the same ID, in the same table, its error wraps [idem.ErrInvalidOption].

@@ -6,7 +6,9 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"runtime"
 	"strconv"
+	"strings"
 
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 	"github.com/idem-go/idem/internal/sqlrun"
@@ -15,14 +17,17 @@ import (
 const (
 	errStricter sqlrun.Refusal = "sqlstore: BeginFunc can't have a stricter isolation level than the handler's transaction; " +
 		"pass that level to InSQLTx"
-	errOutOfOrder sqlrun.Refusal = "sqlstore: calls of BeginFunc in one transaction have ended out of order, or have outlasted the handler; " +
-		"don't call it from several goroutines"
+	errBeside sqlrun.Refusal = "sqlstore: a call of BeginFunc has run beside another, or has outlasted the handler; " +
+		"goroutines can't share the handler's transaction"
 	errNoSQLTx sqlrun.Refusal = "sqlstore: BeginFunc needs a *sql.Tx, but the function given to InTx has passed another type; " +
 		"use your library's nested transaction"
 )
 
 // BeginFunc calls fn in a transaction on db, and commits if fn returns nil. If fn fails or panics, or ctx
-// ends, it rolls back. opts may be nil. fn must not end the transaction itself.
+// ends, it rolls back. opts may be nil. fn must not call Commit or Rollback.
+//
+// ctx doesn't know of a transaction that BeginFunc has begun itself, so [DB], [AfterCommit], an Enqueuer
+// and a nested BeginFunc are outside of it.
 //
 // In the work of [Store.InSQLTx] or [Store.InTx] on db, it makes a savepoint in that transaction instead.
 // A rollback then undoes all writes and events since the call began, and drops the functions that were
@@ -31,7 +36,7 @@ const (
 //
 //   - The rollback fails, as it does on MySQL after a deadlock.
 //   - opts has a stricter isolation level than InSQLTx was given, or by default than read committed.
-//   - Calls end out of order, as they can in several goroutines.
+//   - Another goroutine calls it meanwhile, or the call outlasts the work.
 func BeginFunc(ctx context.Context, db *sql.DB, opts *sql.TxOptions, fn func(*sql.Tx) error) error {
 	if scope := openScope(ctx, db); scope != nil {
 		return scope.inSavepoint(ctx, opts, fn)
@@ -56,15 +61,16 @@ func (s *txScope) inSavepoint(ctx context.Context, opts *sql.TxOptions, fn func(
 	case !ok:
 		return s.fail(errNoSQLTx)
 	case opts != nil && opts.Isolation > s.Isolation():
-		return s.fail(fmt.Errorf("%w (it asks for %v, and has %v)", errStricter, opts.Isolation, s.Isolation()))
+		return s.fail(fmt.Errorf("%w (it asks for %v, and only %v is certain)", errStricter, opts.Isolation, s.Isolation()))
 	case ctx.Err() != nil:
 		return ctx.Err()
 	}
+	s.NoteWrite(ctx)
 	sp, err := s.push()
 	if err != nil {
 		return err
 	}
-	defer func() { err = cmp.Or(sp.pop(), err) }()
+	defer s.pop()
 	if err := sp.send(ctx, "SAVEPOINT"); err != nil {
 		return err
 	}
@@ -85,7 +91,10 @@ func (s *txScope) inSavepoint(ctx context.Context, opts *sql.TxOptions, fn func(
 // rollBack returns cause, and with it the rollback's own error. The inbox needs cause to see a deadlock.
 func (sp savepoint) rollBack(ctx context.Context, cause error) error {
 	for _, verb := range []string{"ROLLBACK TO SAVEPOINT", "RELEASE SAVEPOINT"} {
-		if err := sp.send(ctx, verb); err != nil {
+		switch err := sp.send(ctx, verb); {
+		case errors.Is(err, sql.ErrTxDone) && (cause == nil || errors.Is(cause, sql.ErrTxDone)):
+			return sp.scope.fail(fmt.Errorf("%w; the function given to BeginFunc must not call Commit or Rollback", err))
+		case err != nil:
 			return sp.scope.fail(errors.Join(cause, err))
 		}
 	}
@@ -109,33 +118,44 @@ func (sp savepoint) send(ctx context.Context, verb string) error {
 func (s *txScope) push() (savepoint, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.returned {
-		return savepoint{}, errOutOfOrder
+	if s.failure == nil && (s.returned || s.savepoints > 0 && callsOnStack() <= s.savepoints) {
+		s.failure = errBeside
+	}
+	if s.failure != nil { // MySQL may have ended the transaction, and fn would commit alone
+		return savepoint{}, s.failure
 	}
 	s.savepoints++
 	return savepoint{scope: s, depth: s.savepoints, hooks: len(s.hooks)}, nil
 }
 
-// pop follows the savepoint's last statement, so that no other has its name before.
-func (sp savepoint) pop() error {
-	s := sp.scope
-	s.mu.Lock()
-	inOrder := s.savepoints == sp.depth && !s.returned
-	s.savepoints--
-	s.mu.Unlock()
-	if !inOrder {
-		return s.fail(errOutOfOrder)
+// callsOnStack counts the calls of inSavepoint in this goroutine. Only the stack tells a nested call from one
+// beside the open savepoint, whose writes would be undone by the rollback of the other.
+func callsOnStack() (calls int) {
+	callers := make([]uintptr, 64)
+	for runtime.Callers(0, callers) == len(callers) {
+		callers = make([]uintptr, 2*len(callers))
 	}
-	return nil
+	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers)])
+	for more := true; more; {
+		var frame runtime.Frame
+		if frame, more = frames.Next(); strings.HasSuffix(frame.Function, "sqlstore.(*txScope).inSavepoint") {
+			calls++
+		}
+	}
+	return calls
+}
+
+func (s *txScope) pop() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.savepoints--
 }
 
 // fail keeps the run from committing, and returns err.
 func (s *txScope) fail(err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.failure == nil || isRefusal(err) && !isRefusal(s.failure) { // which is the cause of the other
-		s.failure = err
-	}
+	s.failure = cmp.Or(s.failure, err)
 	return err
 }
 

@@ -58,8 +58,8 @@ func TxFrom(ctx context.Context, db *sql.DB) (tx *sql.Tx, ok bool) {
 // has been committed, and never if it isn't. Outside of one it calls fn at once. The response isn't
 // sent before fn returns, and the context of fn doesn't end with the request.
 //
-// A rollback of [BeginFunc] drops fn. database/sql doesn't show other savepoints, so call AfterCommit
-// when such a savepoint, or the ORM's nested transaction, has succeeded.
+// In the work, a rollback of [BeginFunc] drops fn. database/sql doesn't show other savepoints, so call
+// AfterCommit when such a savepoint, or the ORM's nested transaction, has succeeded.
 //
 // A process that dies after the commit doesn't call fn. What must happen belongs in the
 // transaction, in an outbox for example.

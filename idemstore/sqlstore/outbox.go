@@ -145,7 +145,8 @@ type enqueuer struct {
 func (e enqueuer) Enqueue(ctx context.Context, msgs ...idemoutbox.Message) error {
 	scope := openScope(ctx, e.db)
 	if scope == nil || e.db == nil { // for openScope, nil is any pool
-		return fmt.Errorf("%w: outbox %q needs the context of work under sqlstore's InTx or InSQLTx, on the pool that was given to Enqueuer",
+		return fmt.Errorf("%w: outbox %q needs the context of work under sqlstore's InTx or InSQLTx, on the pool that was given to Enqueuer; "+
+			"elsewhere pass your transaction to Outbox.Enqueue",
 			idemoutbox.ErrNoTransaction, e.outbox.Name())
 	}
 	return e.outbox.enqueue(ctx, scope, scope.use(), msgs)

@@ -98,7 +98,7 @@ func (s *txScope) end(workErr error) error {
 	s.returned = true
 	checker, failure := s.checker, s.failure
 	if s.savepoints > 0 {
-		failure = errOutOfOrder
+		failure = errBeside
 	}
 	s.mu.Unlock()
 	if checker != nil {

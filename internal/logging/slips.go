@@ -21,7 +21,7 @@ func WarnOfUnit(ctx context.Context, logger *slog.Logger, setting string, d, lea
 	if LacksUnit(d, least) {
 		Log(ctx, logger, slog.LevelWarn, "idem: a duration is so short that it may lack its unit",
 			"setting", setting, "value", d.String(), "expected_at_least", least.String(),
-			"hint", "a bare number counts as nanoseconds: write 600*time.Second, or 600s in a configuration")
+			"hint", "a bare number counts as nanoseconds: multiply it by time.Second, or give it a unit in a configuration")
 	}
 }
 

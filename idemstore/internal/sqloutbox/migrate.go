@@ -89,6 +89,9 @@ func (t *Table) awaitIndexBuild(ctx context.Context) error {
 func (t *Table) create(ctx context.Context, contended bool) error {
 	statements := strings.Split(strings.TrimSpace(t.dialect.Schema), ";\n")
 	if t.dialect == PostgreSQL {
+		if err := t.guardIndex(ctx, statements); err != nil {
+			return err
+		}
 		return t.createOnPostgres(ctx, statements, contended)
 	}
 	for i, statement := range statements {
@@ -116,13 +119,18 @@ func (t *Table) createOnPostgres(ctx context.Context, tables []string, contended
 		}
 		statements = append(statements, "SET LOCAL search_path = "+t.quotedSchema())
 	}
-	for _, statement := range tables {
-		if strings.Contains(statement, "CREATE INDEX") {
-			statement = fmt.Sprintf(unlessIndexExists, statement)
+	return t.execAll(ctx, append(statements, tables...))
+}
+
+// guardIndex puts the CREATE INDEX among statements into unlessIndexExists, if the role may use PL/pgSQL.
+func (t *Table) guardIndex(ctx context.Context, statements []string) error {
+	allowed, err := t.exists(ctx, "SELECT 1 FROM pg_language WHERE lanname = 'plpgsql' AND has_language_privilege(oid, 'USAGE')", nil)
+	for i, statement := range statements {
+		if allowed && strings.Contains(statement, "CREATE INDEX") {
+			statements[i] = fmt.Sprintf(unlessIndexExists, statement)
 		}
-		statements = append(statements, statement)
 	}
-	return t.execAll(ctx, statements)
+	return err
 }
 
 // unlessIndexExists looks for the index again after the wait for the migration lock. CREATE INDEX IF NOT

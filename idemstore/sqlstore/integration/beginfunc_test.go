@@ -76,12 +76,12 @@ func TestBeginFuncKeepsTheRunFromCommitting(t *testing.T) {
 			return func() { close(ending); call.Wait() }
 		}
 		cases := map[string]func(context.Context){
-			"out of order": func(ctx context.Context) {
-				first, second := begin(ctx), begin(ctx)
-				first()
-				second()
+			"beside another": func(ctx context.Context) {
+				defer begin(ctx)()
+				_ = a.payThen(ctx, succeeds)
 			},
-			"outlasted": func(ctx context.Context) { t.Cleanup(begin(ctx)) },
+			"must not call Commit or Rollback": func(ctx context.Context) { _ = a.payThen(ctx, (*sql.Tx).Rollback) },
+			"outlasted":                        func(ctx context.Context) { t.Cleanup(begin(ctx)) },
 			"ROLLBACK TO": func(ctx context.Context) {
 				_ = a.payThen(ctx, func(tx *sql.Tx) error { return cmp.Or(execScript(ctx, tx, "RELEASE SAVEPOINT idem_func_1"), errWork) })
 			},
@@ -104,6 +104,10 @@ func TestBeginFuncKeepsTheRunFromCommitting(t *testing.T) {
 		assert.ErrorContains(t, a.do(a.InTx(wrapped(a.db, func(tx Tx) Tx { return other{tx.(*sql.Tx)} })), func(ctx context.Context) error {
 			return a.payThen(ctx, succeeds)
 		}), "needs a *sql.Tx")
+		assert.Error(t, a.do(a.Runner, func(ctx context.Context) error { // as after a deadlock on MySQL
+			_ = a.payThen(ctx, func(tx *sql.Tx) error { return cmp.Or(execScript(ctx, tx, "ROLLBACK"), errWork) })
+			return a.payThen(ctx, succeeds)
+		}))
 		require.Zero(t, a.payments())
 
 		strict := &sql.TxOptions{Isolation: sql.LevelSerializable}
