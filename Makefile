@@ -54,6 +54,12 @@ test-galera: export GO_TEST = $(go-test) -run Galera $(TESTFLAGS)
 test-galera: $(gotestsum) ## test what a cluster can change, on three Galera nodes
 	scripts/servers test galera
 
+# The packages take turns, since they share the keyspaces.
+.PHONY: test-vitess
+test-vitess: export GO_TEST = $(go-test),slow -p 1 -timeout 30m -run Vitess $(TESTFLAGS)
+test-vitess: services $(gotestsum) ## test on Vitess, whose first build takes some minutes; needs micromamba
+	scripts/servers test vitess
+
 # Some slow tests start a cluster of the version that has a fault.
 .PHONY: kafka-jars
 test-slow-go test-slow-servers: kafka-jars
@@ -61,7 +67,7 @@ kafka-jars:
 	@scripts/servers install kafka44 kafka39
 
 .PHONY: test-slow
-test-slow: test-slow-go test-slow-servers narrow mutants test-released ## the slow tier: test-slow-go, test-slow-servers, narrow, mutants, test-released
+test-slow: test-slow-go test-slow-servers test-vitess narrow mutants test-released ## the slow tier: test-slow-go, test-slow-servers, test-vitess, narrow, mutants, test-released
 
 # SOAK is how long each soak test lasts.
 SOAK ?= 2m
