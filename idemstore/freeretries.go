@@ -38,7 +38,7 @@ type failureCounts struct {
 func (f *freeRetries) classify(d idem.Delivery, claim ID, run handlerRun, err error) error {
 	blocked := errors.Is(err, sqlerr.ErrBlocked)
 	switch {
-	case idem.IsTransient(err), errors.Is(err, ErrInterrupted), errors.Is(err, enclosing.ErrOwnClaim):
+	case idem.IsTransient(err), errors.Is(err, ErrInterrupted), errors.Is(err, enclosing.ErrOwnClaim), errors.Is(err, sqlerr.ErrShardKey):
 		return err
 	case !run.called, errors.Is(err, ErrRunning):
 		return idem.Transient(err)

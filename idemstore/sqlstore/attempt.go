@@ -22,6 +22,8 @@ type attempt struct {
 	keep   time.Duration
 	work   func(context.Context) ([]byte, error)
 
+	marker idemstore.Claim // see writeMarker
+
 	claimBatch func(context.Context, *transaction) error // nil, or writes more claims
 	batch      *sqlcommon.Batch                          // nil, or those claims
 
@@ -185,10 +187,10 @@ func (a *attempt) finish(ctx context.Context, t *transaction, result []byte) (bo
 	if result != nil || time.Since(a.claimedAt) > a.keep/100 {
 		return a.write(ctx, t, a.store.sql.finish, rows, result)
 	}
-	query := a.store.sql.verify
-	args := query.args(a.rowValues(rows[0], nil))
+	v := a.rowValues(rows[0], nil)
 	return send(ctx, t, func(ctx context.Context, tx Tx) (found bool, err error) {
-		err = scanRows(ctx, tx, query.text, args, func(*sql.Rows) error {
+		text, args := a.store.sql.verify.bind(ctx, v)
+		err = scanRows(ctx, tx, text, args, func(*sql.Rows) error {
 			found = true
 			return nil
 		})
@@ -199,6 +201,9 @@ func (a *attempt) finish(ctx context.Context, t *transaction, result []byte) (bo
 // setSavepoint stands in for the claim of work without an ID. Like the claim's row, the savepoint
 // is gone if the database has rolled back and the work has gone on.
 func (a *attempt) setSavepoint(ctx context.Context, t *transaction) error {
+	if a.store.isVitess() {
+		return a.writeMarker(ctx, t)
+	}
 	if !a.runner.usesSavepoint {
 		return nil
 	}
@@ -206,6 +211,9 @@ func (a *attempt) setSavepoint(ctx context.Context, t *transaction) error {
 }
 
 func (a *attempt) checkSavepoint(ctx context.Context, t *transaction) error {
+	if a.store.isVitess() {
+		return a.removeMarker(ctx, t)
+	}
 	if !a.runner.usesSavepoint {
 		return a.checkConnection(ctx, t)
 	}
@@ -233,15 +241,19 @@ func (a *attempt) resolveFailure(ctx context.Context, cause error) (*idemstore.R
 	failure := sqlcommon.Failure{Claim: a.claim, Cause: cause}
 	if workBegan := a.scope != nil; workBegan {
 		ctx = context.WithoutCancel(ctx)
-		lostAtCommit := a.readyToCommit && (sqlcommon.IsDisconnect(cause) || errors.Is(cause, sqlcommon.ErrNoResponse))
-		failure.Cause = a.scope.setup.AddTo(cause)
+		lostShard := a.store.isLostShard(cause)
+		lostAtCommit := a.readyToCommit && (lostShard || sqlcommon.IsDisconnect(cause) || errors.Is(cause, sqlcommon.ErrNoResponse))
+		failure.Cause = a.store.withShardHint(a.scope.setup.AddTo(cause))
 		// Without a claim no retry can settle a doubt, so an error of Begin's own counts as a rollback.
 		failure.CommitSent = (lostAtCommit || a.readyToCommit && a.claims()) && !sqlcommon.IsCommitRefused(cause)
-		failure.Unavailable = sqlcommon.IsUnavailable(cause, a.disconnected || lostAtCommit)
+		failure.Unavailable = sqlcommon.IsUnavailable(cause, a.disconnected || lostShard || lostAtCommit)
 	}
 	failure.Cause = sqlcommon.DiscardReadOnly(ctx, a.store, failure.Cause)
 	if a.claims() {
 		failure.Stored, failure.LookupErr = a.lookup(ctx)
+		if failure.Stored == nil && a.store.isVitess() && errors.Is(cause, idemstore.ErrRunning) { // it may have another key of its shard
+			failure.Stored, failure.LookupErr = a.lookup(a.store.withoutShard(ctx))
+		}
 	}
 	return failure.Resolve(ctx)
 }

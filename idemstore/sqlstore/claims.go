@@ -23,7 +23,7 @@ func (s *Store) Claim(ctx context.Context, c idemstore.Claim, lease time.Duratio
 		v["id_hex"], v["token_hex"] = hex.EncodeToString(c.ID[:]), hex.EncodeToString(c.Token[:])
 		v["fingerprint_hex"] = hex.EncodeToString(c.Fingerprint[:])
 	}
-	won, err := s.execStandalone(ctx, "claim", s.sql.claim, v)
+	won, err := s.execStandalone(s.onOwnShard(ctx, c.ID), "claim", s.sql.claim, v)
 	if won {
 		s.sweeper.Wrote(1)
 	}
@@ -32,12 +32,12 @@ func (s *Store) Claim(ctx context.Context, c idemstore.Claim, lease time.Duratio
 
 // Renew makes a running claim last for lease from now.
 func (s *Store) Renew(ctx context.Context, c idemstore.Claim, lease time.Duration) (bool, error) {
-	return s.execStandalone(ctx, "renew", s.sql.renew, valuesOf(c, false, nil, lease))
+	return s.execStandalone(s.onOwnShard(ctx, c.ID), "renew", s.sql.renew, valuesOf(c, false, nil, lease))
 }
 
 // Complete makes c done for keep from now.
 func (s *Store) Complete(ctx context.Context, c idemstore.Claim, result []byte, keep time.Duration) error {
-	mine, err := s.execStandalone(ctx, "complete", s.sql.complete, valuesOf(c, true, result, keep))
+	mine, err := s.execStandalone(s.onOwnShard(ctx, c.ID), "complete", s.sql.complete, valuesOf(c, true, result, keep))
 	if err == nil && !mine {
 		return idemstore.ErrLost
 	}
@@ -46,19 +46,22 @@ func (s *Store) Complete(ctx context.Context, c idemstore.Claim, result []byte, 
 
 // Release removes c if it is running.
 func (s *Store) Release(ctx context.Context, c idemstore.Claim) error {
-	_, err := s.execStandalone(ctx, "release", s.sql.release, valuesOf(c, false, nil, 0))
+	_, err := s.execStandalone(s.onOwnShard(ctx, c.ID), "release", s.sql.release, valuesOf(c, false, nil, 0))
 	return err
 }
 
 // Forget removes a claim, running or done, and reports whether there was one. It doesn't
 // see the claim of a transaction that is under way. A message may have two claims: see [idemstore.MessageID].
 func (s *Store) Forget(ctx context.Context, id idemstore.ID) (bool, error) {
-	return s.execStandalone(ctx, "forget", s.sql.forget, values{"id": id[:]})
+	return s.execStandalone(s.withoutShard(ctx), "forget", s.sql.forget, values{"id": id[:]})
 }
 
 // Lookup returns the claim of that ID.
 func (s *Store) Lookup(ctx context.Context, id idemstore.ID) (idemstore.Record, bool, error) {
-	rec, err := s.lookupIn(ctx, s.standalone, id)
+	rec, err := s.lookupIn(s.onOwnShard(ctx, id), s.standalone, id)
+	if err == nil && rec == nil && s.isVitess() { // a transaction's claim has the key of its work
+		rec, err = s.lookupIn(s.withoutShard(ctx), s.standalone, id)
+	}
 	if err != nil || rec == nil {
 		return idemstore.Record{}, false, s.wrapError("look-up", err)
 	}
@@ -74,7 +77,8 @@ func (s *Store) lookup(ctx context.Context, tx Tx, id idemstore.ID) (*idemstore.
 	var rec idemstore.Record
 	var token, fingerprint []byte
 	var left int64
-	err := scanRow(ctx, tx, s.sql.lookup.text, s.sql.lookup.args(values{"id": id[:]}), &token, &fingerprint, &rec.Done, &rec.Result, &left)
+	text, args := s.sql.lookup.bind(ctx, values{"id": id[:]})
+	err := scanRow(ctx, tx, text, args, &token, &fingerprint, &rec.Done, &rec.Result, &left)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil, nil
 	}

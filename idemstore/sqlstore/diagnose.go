@@ -15,8 +15,12 @@ import (
 // Diagnose returns what is wrong with the claims table: its columns and indexes, the privileges of
 // the connection's user, a server that is read-only, and settings that lose claims or keep expired
 // ones. On Citus it finds a table that isn't local, or lacks the trigger for commits in two phases.
-// It changes no data. An error means that the database couldn't be examined.
+// On [Vitess] it checks the table, the VSchema and transaction_mode. It changes no data. An error means
+// that the database couldn't be examined.
 func (s *Store) Diagnose(ctx context.Context) ([]idemstore.Finding, error) {
+	if s.isVitess() {
+		return s.diagnose(ctx, s.diagnoseVitess(claimsTable))
+	}
 	return s.diagnose(ctx, s.diagnoseClaims, s.diagnoseSetup(claimsTable))
 }
 
@@ -24,6 +28,9 @@ func (s *Store) Diagnose(ctx context.Context) ([]idemstore.Finding, error) {
 // that has no active relay, or has messages that are parked or keep failing. On PostgreSQL it finds a
 // sequence that is behind the rows, if the user may SELECT from that sequence.
 func (s *Store) DiagnoseOutboxes(ctx context.Context) ([]idemstore.Finding, error) {
+	if s.isVitess() {
+		return s.diagnose(ctx, s.diagnoseVitess(messagesTable, leasesTable), s.diagnoseVitessRelays)
+	}
 	return s.diagnose(ctx, s.diagnoseOutboxTables, s.diagnoseRelays, s.diagnoseSetup(messagesTable, leasesTable), s.diagnoseSequence)
 }
 
@@ -52,7 +59,7 @@ func (s *Store) diagnose(ctx context.Context, steps ...diagnosis) ([]idemstore.F
 		return found, nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("sqlstore: diagnose: %w", err)
+		return nil, fmt.Errorf("sqlstore: diagnose: %w", s.explainVitess(err))
 	}
 	return found, nil
 }
@@ -67,6 +74,12 @@ var readOnlyFinding = idemstore.Finding{
 func (s *Store) diagnoseServer(ctx context.Context, found *findings) error {
 	if s.dialect.name != MySQL.name {
 		return s.db.PingContext(ctx)
+	}
+	if _, err := s.poolSession(ctx); err != nil {
+		return err
+	}
+	if s.needsVitess.Load() {
+		found.add(idemstore.Finding{Kind: idemstore.FindingSetting, Warning: true, Problem: "work on another shard can be lost", Fix: dialectHint})
 	}
 	var writable bool
 	if err := scanRow(ctx, s.db, "SELECT CONCAT(@@global.read_only) IN ('0', 'OFF')", nil, &writable); err != nil {
@@ -86,16 +99,28 @@ func (s *Store) diagnoseClaims(ctx context.Context, found *findings) error {
 	if err != nil || len(columns) == 0 {
 		return err
 	}
-	warnings, err := sqlcommon.CheckTable(columns, s.dialect.types)
-	if err != nil && !found.has(idemstore.FindingSchema) {
-		found.add(s.schemaFinding(claimsTable, err.Error()))
+	warnings, fault := sqlcommon.CheckTable(columns, s.dialect.types)
+	s.addDifferences(claimsTable, warnings, fault, found)
+	return nil
+}
+
+func (s *Store) addDifferences(t probedTable, warnings []string, fault error, found *findings) {
+	if fault != nil && !found.has(idemstore.FindingSchema) {
+		found.add(s.schemaFinding(t, fault.Error()))
 	}
 	for _, warning := range warnings {
-		finding := s.schemaFinding(claimsTable, warning)
+		finding := s.schemaFinding(t, warning)
 		finding.Warning = true
 		found.add(finding)
 	}
-	return nil
+}
+
+func (s *Store) noTableFinding(t probedTable) idemstore.Finding {
+	return idemstore.Finding{
+		Kind:    idemstore.FindingNoTable,
+		Problem: fmt.Sprintf("the table %s doesn't exist", s.qualify(t.name)),
+		Fix:     fmt.Sprintf(`check the names of the database and the schema; "idem migrate %s" creates the table`, t.part),
+	}
 }
 
 func (s *Store) schemaFinding(t probedTable, difference string) idemstore.Finding {

@@ -50,11 +50,7 @@ func (s *Store) probe(ctx context.Context, t probedTable, found *findings) error
 			found.add(twoPhaseFinding(table, err))
 			return nil
 		case s.dialect.isMissingTable(err), sqlcommon.MySQLNumber(err) == mysqlNoSuchDatabase:
-			found.add(idemstore.Finding{
-				Kind:    idemstore.FindingNoTable,
-				Problem: fmt.Sprintf("the table %s doesn't exist", table),
-				Fix:     fmt.Sprintf(`check the names of the database and the schema; "idem migrate %s" creates the table`, t.part),
-			})
+			found.add(s.noTableFinding(t))
 			return nil
 		case isMissingColumn(err), sqlcommon.MySQLNumber(err) == mysqlNoDefault:
 			found.add(s.schemaFinding(t, err.Error()))

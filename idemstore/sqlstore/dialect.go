@@ -10,7 +10,7 @@ import (
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
 
-// Dialect is what one kind of database needs: [PostgreSQL], [MySQL] or [SQLite].
+// Dialect is what one kind of database needs: [PostgreSQL], [MySQL], [SQLite] or [Vitess].
 type Dialect struct {
 	name             string
 	schema           string
@@ -26,12 +26,14 @@ type Dialect struct {
 	// guardStatements is set if DB checks before each statement that the transaction is still open.
 	guardStatements bool
 
-	ping string // fails if the connection can't serve a transaction
+	ping    string // fails if the connection can't serve a transaction
+	session string // selects the fields of a session; empty if the store needs none
 
 	// Templates, which compile turns into statements.
 	insert     string // writes a row
 	claim      string // the same, unless work with that ID is in a transaction
-	replace    string // follows both: replaces the existing row on CONDITION
+	insertInTx string // takes the place of both in a transaction, unless it is empty
+	replace    string // follows them: replaces the existing row on CONDITION
 	afterBegin string // follows that, in the claim of InTx
 	finish     string // writes the result of a claim that this transaction has written
 	verify     string // selects that claim
@@ -64,7 +66,14 @@ var (
 	// SQLite is version 3.42 or newer. It has one writer at a time, so open the database with a
 	// busy timeout: the others wait for so long.
 	SQLite = sqliteDialect()
+	// Vitess is MySQL behind Vitess 24, with or without shards. The DSN must have
+	// transaction_mode=%27single%27, and on a sharded keyspace each claim needs [OnShard]. Duplicates of
+	// running work wait for it, and hold a connection meanwhile. See docs/clusters.md.
+	Vitess = vitessDialect()
 )
+
+// isMySQL reports whether the data is in MySQL or MariaDB.
+func (d Dialect) isMySQL() bool { return d.name == MySQL.name || d.name == vitessName }
 
 // Schema returns SQL that creates the table, for those who run migrations with a tool of
 // their own. It changes nothing that is there. [Store.Migrate] creates the same table.

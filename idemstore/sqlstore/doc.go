@@ -10,7 +10,7 @@
 //     guard that all consumers share.
 //   - An [Outbox] keeps the messages that a transaction publishes.
 //
-// It needs [PostgreSQL] 14, [MySQL] 8.0, MariaDB 10.6 or [SQLite] 3.42, or newer.
+// It needs [PostgreSQL] 14, [MySQL] 8.0, MariaDB 10.6 or [SQLite] 3.42, or newer. For shards there is [Vitess].
 //
 // # Silent connections
 //

@@ -51,7 +51,8 @@ func scanIDs(ctx context.Context, tx Tx, text string, args []any) (ids []idemsto
 
 // exec runs a statement that writes a claim, and reports whether it did.
 func (s *Store) exec(ctx context.Context, tx Tx, stmt statement, v values) (bool, error) {
-	result, err := tx.ExecContext(ctx, stmt.text, stmt.args(v)...)
+	text, args := stmt.bind(ctx, v)
+	result, err := tx.ExecContext(ctx, text, args...)
 	if err != nil {
 		return false, err
 	}
@@ -110,6 +111,9 @@ func (s *Store) standalone(ctx context.Context, run func(context.Context, Tx) er
 
 // maintain is the [Begin] for statements that create or scan the table.
 func (s *Store) maintain(ctx context.Context, run func(context.Context, Tx) error) error {
+	if s.isVitess() {
+		return run(ctx, s.db)
+	}
 	return s.atMaintenanceLevel(ctx, func(ctx context.Context, tx Tx) error {
 		if err := execScript(ctx, tx, s.dialect.limitIdle...); err != nil {
 			return err
@@ -148,7 +152,7 @@ func (s *Store) wrapError(verb string, err error) error {
 	case s.dialect.isMissingTable(err):
 		return s.withSchemaHint(fmt.Errorf("sqlstore: %s: this database has no table %s, Store.Migrate creates it: %w", verb, s.table, err))
 	}
-	return fmt.Errorf("sqlstore: %s: %w", verb, err)
+	return fmt.Errorf("sqlstore: %s: %w", verb, s.explainVitess(err))
 }
 
 // execScript runs statements one at a time, as not every driver takes several.

@@ -1,6 +1,7 @@
 package sqlstore
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"fmt"
@@ -118,7 +119,8 @@ func (s *Store) unfinishedCounter(ctx context.Context, tx Tx) func([]idemstore.I
 		if s.dialect.name == MySQL.name {
 			query = s.compileUnprepared(tx, s.dialect.countUnfinished, v)
 		}
-		err = scanRow(ctx, tx, query.text, query.args(v), &unfinished)
+		text, args := query.bind(ctx, v)
+		err = scanRow(ctx, tx, text, args, &unfinished)
 		return unfinished, err
 	}
 }
@@ -127,7 +129,7 @@ func (s *Store) checkFirst(ctx context.Context, tx Tx) error {
 	if s.window <= 0 {
 		return fmt.Errorf("sqlstore: the window is %v, but must be greater than 0", s.window)
 	}
-	if err := s.layout.Check("sqlstore"); err != nil {
+	if err := cmp.Or(s.layout.Check("sqlstore"), s.checkShardKey(ctx)); err != nil {
 		return err
 	}
 	return s.checkUsersTx(ctx, tx)

@@ -23,7 +23,10 @@ var errBatchGone = fmt.Errorf("%w; %s", sqlerr.ErrConflict, galeraHint)
 // errClaimGone is for work that has succeeded, but whose claim has gone. On Galera that is a conflict,
 // unless statements of the work may have been committed alone, as under a user's Begin.
 func (a *attempt) errClaimGone(ctx context.Context, t *transaction) error {
-	if a.store.dialect.name != MySQL.name {
+	switch {
+	case a.store.isVitess():
+		return errEndedOnVitess
+	case a.store.dialect.name != MySQL.name:
 		return a.store.withSchemaHint(errEnded)
 	}
 	onGalera, err := send(ctx, t, isGalera)

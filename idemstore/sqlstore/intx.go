@@ -1,6 +1,7 @@
 package sqlstore
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -57,6 +58,9 @@ func (s *Store) InTx(begin Begin) idemstore.Runner {
 			return do(ctx, tx)
 		})
 	}
+	if s.isVitess() { // where a transaction can't look on all shards
+		aside = s.standalone
+	}
 	return &inTx{Store: s, begin: begin, aside: aside}
 }
 
@@ -74,7 +78,7 @@ func (s *Store) InSQLTx(opts *sql.TxOptions) idemstore.Runner {
 		usesSavepoint: s.dialect.name != PostgreSQL.name, // which refuses the commit by itself
 		begin: func(ctx context.Context, work func(context.Context, Tx) error) error {
 			run := func(tx Tx) error { return work(ctx, tx) }
-			if s.dialect.name == MySQL.name {
+			if s.dialect.isMySQL() {
 				return s.runTxWithoutAutocommit(ctx, opts, run)
 			}
 			return runTx(ctx, s.db, opts, run)
@@ -119,6 +123,7 @@ func (r *inTx) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, w
 
 // RunBatch implements [idemstore.BatchRunner].
 func (r *inTx) RunBatch(ctx context.Context, consumer string, messages []idem.Identity, keep time.Duration, work func(context.Context, []bool) error) error {
+	ctx = r.withoutShard(ctx) // the key would be that of one message
 	if err := r.checkRun(ctx, keep); err != nil {
 		return err
 	}
@@ -144,7 +149,7 @@ func (r *inTx) checkRun(ctx context.Context, keep time.Duration) error {
 		return errNested
 	}
 	sqlcommon.WarnOfHiddenWindow(ctx, r.logger, &r.warnedSites, r.window, keep)
-	return r.layout.Check("sqlstore")
+	return cmp.Or(r.layout.Check("sqlstore"), r.checkShardKey(ctx))
 }
 
 func (r *inTx) run(ctx context.Context, a *attempt) (*idemstore.Record, error) {

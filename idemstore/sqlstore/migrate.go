@@ -1,6 +1,7 @@
 package sqlstore
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"fmt"
@@ -19,7 +20,7 @@ const createAttempts = 3
 // It doesn't alter an existing table. It returns an error if that can't hold claims, and logs a
 // warning for a missing index or another column type. On PostgreSQL without WithSchema it also warns
 // if pgstore, whose default is the schema public, would use another table. On Citus and Galera it warns if
-// work can commit without its claim.
+// work can commit without its claim. On [Vitess] it also checks the VSchema and transaction_mode.
 func (s *Store) Migrate(ctx context.Context) error {
 	if err := s.layout.Check("sqlstore"); err != nil {
 		return err
@@ -31,7 +32,7 @@ func (s *Store) Migrate(ctx context.Context) error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("sqlstore: migrate %s: %w", s.table, err)
+		return fmt.Errorf("sqlstore: migrate %s: %w", s.table, s.explainVitess(err))
 	}
 	s.warnOfCitus(ctx, claimsTable.name)
 	s.warnOfGalera(ctx)
@@ -39,6 +40,9 @@ func (s *Store) Migrate(ctx context.Context) error {
 }
 
 func (s *Store) migrate(ctx context.Context) (err error) {
+	if s.isVitess() {
+		return cmp.Or(s.migrateVitess(ctx, s.dialect.schema, claimsTable), requireSingleMode(ctx, s.db))
+	}
 	if s.dialect.name == PostgreSQL.name && s.schema == "" {
 		if err := s.checkSearchPath(ctx); err != nil {
 			return err

@@ -25,17 +25,15 @@ CREATE TABLE IF NOT EXISTS idem_claims (
 	INDEX idem_claims_expires_at (expires_at)
 ) ENGINE = InnoDB;
 `,
-		types:        sqlcommon.ColumnTypes{"binary(32)", "varbinary(16)", "varbinary(32)", "tinyint(1)", "longblob", "datetime(6)"},
-		quote:        func(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" },
-		sessionLocks: true,
-		ping:         "DO 1", // a Galera node without its cluster would answer a SELECT
-		words: strings.NewReplacer(
-			"NOW", "UTC_TIMESTAMP(6)", // whatever the session's time zone is
-			"UNTIL", "UTC_TIMESTAMP(6) + INTERVAL @time MICROSECOND",
-			"REST", "TIMESTAMPDIFF(MICROSECOND, UTC_TIMESTAMP(6), expires_at)",
-			"NEW.token", "@token"),
+		types:            sqlcommon.ColumnTypes{"binary(32)", "varbinary(16)", "varbinary(32)", "tinyint(1)", "longblob", "datetime(6)"},
+		quote:            func(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" },
+		sessionLocks:     true,
+		ping:             "DO 1", // a Galera node without its cluster would answer a SELECT
+		session:          mysqlSession,
+		words:            strings.NewReplacer(mysqlWords()...),
 		maintenanceLevel: sql.LevelReadCommitted, // else it locks gaps, in which claims are written
 		insert:           insertRow,
+		insertInTx:       insertRow, // InTx has taken the lock before
 		// An argument in a SELECT is text, so the bytes come in hexadecimal.
 		claim: `INSERT INTO CLAIMS (id, token, fingerprint, done, result, expires_at)
 			SELECT UNHEX(@id_hex), UNHEX(@token_hex), UNHEX(@fingerprint_hex), @done, NULL, UNTIL FROM DUAL
@@ -76,6 +74,15 @@ CREATE TABLE IF NOT EXISTS idem_claims (
 		probeTx:        probeMySQLTx,
 		createTable:    (*Store).createQualified,
 		recordBatch:    (*Store).recordBatchOnMySQL,
+	}
+}
+
+func mysqlWords() []string {
+	return []string{
+		"NOW", "UTC_TIMESTAMP(6)", // whatever the session's time zone is
+		"UNTIL", "UTC_TIMESTAMP(6) + INTERVAL @time MICROSECOND",
+		"REST", "TIMESTAMPDIFF(MICROSECOND, UTC_TIMESTAMP(6), expires_at)",
+		"NEW.token", "@token",
 	}
 }
 

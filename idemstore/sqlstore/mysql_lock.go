@@ -65,7 +65,7 @@ func (a *attempt) underLock(ctx context.Context, t *transaction, do func() error
 
 // lock takes the claim's lock, or returns ErrRunning.
 func (a *attempt) lock(ctx context.Context, t *transaction) (sessionLock, error) {
-	conn, err := send(ctx, t, readSession)
+	conn, err := send(ctx, t, a.store.readSession)
 	if err != nil {
 		return sessionLock{}, a.store.wrapError("lock", err)
 	}

@@ -13,24 +13,33 @@ type session struct {
 	connection int64
 	database   []byte
 	autocommit bool
+	version    string
 }
 
-func readSession(ctx context.Context, tx Tx) (*session, error) {
-	var s session
-	err := scanRow(ctx, tx, "SELECT CONNECTION_ID(), CAST(DATABASE() AS BINARY), @@autocommit", nil, &s.connection, &s.database, &s.autocommit)
-	return &s, err
+const mysqlSession = "SELECT CONNECTION_ID(), CAST(DATABASE() AS BINARY), @@autocommit, @@version"
+
+func (s *Store) readSession(ctx context.Context, tx Tx) (*session, error) {
+	var read session
+	err := scanRow(ctx, tx, s.dialect.session, nil, &read.connection, &read.database, &read.autocommit, &read.version)
+	if err == nil && s.isVitess() && !read.autocommit {
+		err = errAutocommit
+	}
+	if err == nil {
+		s.noteServer(ctx, read.version)
+	}
+	return &read, err
 }
 
 // poolSession returns the settings of the pool's connections, which it reads once. The other
 // databases always have autocommit.
 func (s *Store) poolSession(ctx context.Context) (*session, error) {
-	if !s.dialect.sessionLocks {
+	if s.dialect.session == "" {
 		return &session{autocommit: true}, nil
 	}
 	if known := s.session.Load(); known != nil {
 		return known, nil
 	}
-	read, err := sqlcommon.Call(ctx, s.timeout, func(ctx context.Context) (*session, error) { return readSession(ctx, s.db) })
+	read, err := sqlcommon.Call(ctx, s.timeout, func(ctx context.Context) (*session, error) { return s.readSession(ctx, s.db) })
 	if err != nil {
 		return nil, err
 	}

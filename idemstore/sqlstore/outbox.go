@@ -33,6 +33,9 @@ type Outbox struct {
 // On MySQL, leave innodb_stats_auto_recalc on: without current statistics the relay can't skip a
 // key's long queue. With autocommit=0, a relay that freezes before its COMMIT blocks the takeover
 // until its connection ends.
+//
+// On a sharded keyspace of [Vitess], a message's Key must be the key of the work's rows. All calls but
+// Migrate and Enqueue then need a pool whose database is KEYSPACE:SHARD, so each shard has its own relay.
 func NewOutbox(db *sql.DB, dialect Dialect, name string, opts ...idemoutbox.Option) *Outbox {
 	return New(db, dialect).Outbox(name, opts...)
 }
@@ -40,8 +43,11 @@ func NewOutbox(db *sql.DB, dialect Dialect, name string, opts ...idemoutbox.Opti
 // Outbox is [NewOutbox] with the store's database and schema.
 func (s *Store) Outbox(name string, opts ...idemoutbox.Option) *Outbox {
 	var pool sqloutbox.DB = outboxPool{s.db}
-	if s.dialect.outbox() == sqloutbox.MySQL {
+	switch s.dialect.outbox() {
+	case sqloutbox.MySQL:
 		pool = mysqlOutboxPool{outboxPool{s.db}}
+	case sqloutbox.Vitess:
+		pool = vitessOutboxPool{outboxPool{s.db}, s}
 	}
 	table := sqloutbox.New(pool, s.dialect.outbox(), s.schema, name, opts).WithTimeout(s.timeout)
 	return &Outbox{Store: table, Admin: table, table: table, store: s}
@@ -57,6 +63,8 @@ func (d Dialect) outbox() *sqloutbox.Dialect {
 		return sqloutbox.MySQL
 	case SQLite.name:
 		return sqloutbox.SQLite
+	case vitessName:
+		return sqloutbox.Vitess
 	}
 	return sqloutbox.PostgreSQL
 }
@@ -82,8 +90,13 @@ func (o *Outbox) PoolUsage() (inUse, limit int) {
 // On PostgreSQL without [WithSchema], Enqueue then warns if a transaction has switched to another schema's tables.
 // On Citus, Migrate warns if work can commit without its messages.
 func (o *Outbox) Migrate(ctx context.Context) error {
-	if err := o.table.Migrate(ctx); err != nil {
-		return err
+	if o.store.isVitess() {
+		return o.migrateVitess(ctx)
+	}
+	err := o.table.Migrate(ctx)
+	_, _ = o.store.poolSession(ctx) // only to warn of Vitess; an outage is for the other calls to report
+	if err != nil {
+		return o.store.explainVitess(err)
 	}
 	o.store.warnOfCitus(ctx, messagesTable.name)
 	return o.check.afterMigrate(ctx, o.store)
@@ -111,7 +124,11 @@ func (o *Outbox) enqueue(ctx context.Context, scope *txScope, tx Tx, msgs []idem
 
 func (o *Outbox) write(ctx context.Context, tx Tx, msgs []idemoutbox.Message) error {
 	_, err := sqlcommon.Call(ctx, o.store.timeout, func(ctx context.Context) (struct{}, error) {
-		return struct{}{}, o.store.dialect.requireTx(ctx, tx)
+		err := o.store.dialect.requireTx(ctx, tx)
+		if err == nil && o.store.isVitess() && scopeOf(ctx, tx) == nil { // a claim has checked the mode
+			err = requireSingleMode(ctx, tx)
+		}
+		return struct{}{}, err
 	})
 	if err != nil {
 		return err
@@ -123,7 +140,7 @@ func (o *Outbox) write(ctx context.Context, tx Tx, msgs []idemoutbox.Message) er
 	case err != nil && o.store.dialect.isMissingTable(err):
 		return o.store.withSchemaHint(err)
 	case err != nil, len(msgs) == 0:
-		return err
+		return o.store.withShardHint(err)
 	}
 	AfterCommit(ctx, func(context.Context) { idemoutbox.WakeStore(o) })
 	return o.check.afterEnqueue(ctx, o.store, tx)

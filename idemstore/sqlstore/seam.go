@@ -44,7 +44,7 @@ func (s *txScope) Isolation() sql.IsolationLevel {
 
 // HasDefaultSnapshot implements [sqlrun.Run].
 func (s *txScope) HasDefaultSnapshot() bool {
-	return s.store.dialect.name == MySQL.name && s.hasDefaultLevel()
+	return s.store.dialect.isMySQL() && s.hasDefaultLevel()
 }
 
 func (s *txScope) hasDefaultLevel() bool {

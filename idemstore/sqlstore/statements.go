@@ -1,6 +1,8 @@
 package sqlstore
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"regexp"
 	"strings"
@@ -18,29 +20,24 @@ type statements struct {
 	first, firstBatch, countUnfinished                       statement
 }
 
+const expired = "idem_claims.expires_at <= NOW"
+
 func (s *Store) compileAll() statements {
-	const (
-		expired = "idem_claims.expires_at <= NOW"
-		same    = "idem_claims.token = NEW.token"
-	)
+	const same = "idem_claims.token = NEW.token"
 	d := s.dialect
 	replace := func(condition string) string { return strings.ReplaceAll(d.replace, "CONDITION", condition) }
-	begin := d.claim
-	if d.sessionLocks {
-		begin = d.insert // InTx has taken the lock before
-	}
 	return statements{
 		claim:      s.compile(d.claim + replace(expired)),
 		renew:      s.compile(d.insert + replace(expired+" OR "+same+" AND NOT idem_claims.done")),
 		complete:   s.compile(d.insert + replace(expired+" OR "+same)),
-		release:    s.compile("DELETE FROM CLAIMS WHERE id = @id AND token = @token AND NOT done"),
-		forget:     s.compile("DELETE FROM CLAIMS WHERE id = @id AND expires_at > NOW"),
-		lookup:     s.compile("SELECT token, fingerprint, done, result, REST FROM CLAIMS WHERE id = @id AND expires_at > NOW"),
+		release:    s.compile("DELETE FROM CLAIMS WHERE id = @id AND token = @token AND NOT done" + onShard),
+		forget:     s.compile("DELETE FROM CLAIMS WHERE id = @id AND expires_at > NOW" + onShard),
+		lookup:     s.compile("SELECT token, fingerprint, done, result, REST FROM CLAIMS WHERE id = @id AND expires_at > NOW" + onShard),
 		columns:    s.compile(d.columns),
-		begin:      s.compile(begin + replace(expired) + d.afterBegin),
+		begin:      s.compile(cmp.Or(d.insertInTx, d.claim) + replace(expired) + d.afterBegin),
 		finish:     s.compile(d.finish),
 		verify:     s.compile(d.verify),
-		first:      s.compile(d.insert + replace(expired)),
+		first:      s.compile(cmp.Or(d.insertInTx, d.insert) + replace(expired)),
 		firstBatch: s.compile(strings.ReplaceAll(d.firstBatch, "CONDITION", expired)),
 
 		oldestExpired:   s.compile(d.oldestExpired),
@@ -60,6 +57,7 @@ const onConflict = ` ON CONFLICT (id) DO UPDATE SET token = excluded.token, fing
 type statement struct {
 	text  string
 	names []string
+	keyed *statement // nil, or its form for a context with a shard's key
 }
 
 // values are a statement's arguments by name. One that is missing is NULL.
@@ -73,11 +71,34 @@ func (s statement) args(v values) []any {
 	return args
 }
 
-var argument = regexp.MustCompile(`@@?\w+`)
+// bind returns the text and the arguments for the shard of ctx.
+func (s statement) bind(ctx context.Context, v values) (text string, args []any) {
+	if s.keyed != nil {
+		if key := shardOf(ctx); key != nil {
+			s, v["shard_key"] = *s.keyed, []byte(*key)
+		}
+	}
+	return s.text, s.args(v)
+}
 
-// compile puts the dialect's words, its placeholders and the table into a template. The table
+var (
+	argument  = regexp.MustCompile(`@@?\w+`)
+	shardPart = regexp.MustCompile(`\{([^{}]*shard_key[^{}]*)\}`)
+)
+
+// compile turns a template into a statement. The parts in braces are sent only to Vitess, with a shard's key.
+func (s *Store) compile(template string) statement {
+	stmt := s.fill(shardPart.ReplaceAllString(template, ""))
+	if s.isVitess() {
+		keyed := s.fill(shardPart.ReplaceAllString(template, "$1"))
+		stmt.keyed = &keyed
+	}
+	return stmt
+}
+
+// fill puts the dialect's words, its placeholders and the table into a template. The table
 // comes last, so that nothing in the name of a schema is taken for one of the others.
-func (s *Store) compile(template string) (stmt statement) {
+func (s *Store) fill(template string) (stmt statement) {
 	text := argument.ReplaceAllStringFunc(s.dialect.words.Replace(template), func(name string) string {
 		if strings.HasPrefix(name, "@@") { // a system variable of MySQL
 			return name

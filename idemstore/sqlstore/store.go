@@ -31,6 +31,7 @@ type Store struct {
 	sweepsView   sqlcommon.Fallback
 	sweptSchema  sweptSchema
 	session      atomic.Pointer[session] // see poolSession
+	needsVitess  atomic.Bool             // the dialect is MySQL, but the server is Vitess
 	connecting   atomic.Bool             // see connectAfterDeadline
 	transactions atomic.Uint64           // how many have begun
 	warnedSites  sync.Map                // the call sites that warnOnce has named

@@ -8,6 +8,12 @@ import (
 
 // sweep deletes some expired claims.
 func (s *Store) sweep(ctx context.Context) (int64, error) {
+	if s.isVitess() {
+		return s.sweepVitess(ctx)
+	}
+	if _, err := s.poolSession(ctx); err != nil { // which finds Vitess, also for a program that only calls First
+		return 0, err
+	}
 	return s.sweepsView.Run(s.sql.sweep.text, s.sql.sweepView.text, func(text string) (int64, error) {
 		return callIn(ctx, s.timeout, s.atMaintenanceLevel, func(ctx context.Context, tx Tx) (int64, error) {
 			schema, err := s.startSweep(ctx, tx)
@@ -32,7 +38,9 @@ func (s *Store) startSweep(ctx context.Context, tx Tx) (schema string, err error
 	if err := scanRow(ctx, tx, s.dialect.currentSchema, nil, &schema); err != nil {
 		return "", err
 	}
-	s.sweptSchema.note(schema)
+	if !s.needsVitess.Load() { // which would drop the connection at the comparison
+		s.sweptSchema.note(schema)
+	}
 	return schema, nil
 }
 

@@ -18,7 +18,9 @@ import (
 const schemaHint = "without WithSchema, sqlstore's tables follow a handler's SET search_path or USE"
 
 // followsConnection reports whether SQL of the work can lead the store to other tables.
-func (s *Store) followsConnection() bool { return s.schema == "" && s.dialect.name != SQLite.name }
+func (s *Store) followsConnection() bool {
+	return s.schema == "" && s.dialect.name != SQLite.name && !s.isVitess()
+}
 
 // withSchemaHint adds that possible cause to an error about a missing table or claim.
 func (s *Store) withSchemaHint(err error) error {

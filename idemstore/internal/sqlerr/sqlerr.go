@@ -16,6 +16,9 @@ var ErrBlocked = errors.New("its table may be locked")
 // ErrConflict stands for the error of a conflict that the server has failed to report.
 var ErrConflict = errors.New("the database has rolled the transaction back for the sake of another")
 
+// ErrShardKey is wrapped if a message's key is one that no shard can take, so that no retry will help.
+var ErrShardKey = errors.New("the shard key is invalid")
+
 // SQLState returns the code of a PostgreSQL server's error, or "" if err isn't one.
 func SQLState(err error) string {
 	var coded interface{ SQLState() string } // pgx, lib/pq

@@ -27,6 +27,7 @@ type Dialect struct {
 	placeholder func(position int) string
 	quote       string // of identifiers
 	maxSeqs     int    // in the list of one statement
+	maxRows     int    // of one result; 0: any number
 	hexText     bool   // Enqueue sends text in hexadecimal
 	noTable     string // part of the error about a missing table
 

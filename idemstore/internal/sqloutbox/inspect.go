@@ -38,7 +38,7 @@ func (t *Table) all(ctx context.Context, condition string) iter.Seq2[idemoutbox.
 
 func (t *Table) visit(ctx context.Context, condition string, visit func(idemoutbox.Record) (more bool)) error {
 	for after := int64(0); ; {
-		seqs, err := t.listSeqs(ctx, condition, after, seqsPerPage)
+		seqs, err := t.listSeqs(ctx, condition, after, cmp.Or(t.dialect.maxRows, seqsPerPage))
 		if len(seqs) == 0 {
 			return err
 		}

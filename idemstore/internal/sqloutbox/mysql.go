@@ -39,20 +39,8 @@ CREATE TABLE IF NOT EXISTS idem_outbox_leases (
 	expires_at datetime(6)    NOT NULL
 ) ENGINE = InnoDB;
 `,
-	// A write that scanned the table, as it would a small one, would wait for every open
-	// transaction that has enqueued. Only the multi-table form of DELETE takes an index hint.
-	macros: strings.NewReplacer(
-		"{now}", "UTC_TIMESTAMP(6)",
-		"{later}", "UTC_TIMESTAMP(6) + INTERVAL @micros MICROSECOND",
-		"{age}", "TIMESTAMPDIFF(MICROSECOND, created_at, UTC_TIMESTAMP(6))",
-		"{in seqs}", "seq IN (@seqs)",
-		"{stamp}", mysqlStamp,
-		"{stamped}", "((seq, "+mysqlStamp+") IN (@pairs)) IS TRUE",
-		"{by seq}", "FORCE INDEX (PRIMARY)",
-		"{by lane}", "FORCE INDEX (idem_outbox_lanes)",
-		"{delete}", "DELETE {idem_outbox} FROM {idem_outbox} FORCE INDEX (PRIMARY)",
-		"{texts}", "CAST(id AS BINARY), CAST(topic AS BINARY), CAST(msg_key AS BINARY)",
-		"{replan}", "TRUE"),
+	// Only the multi-table form of DELETE takes an index hint on MariaDB.
+	macros:      mysqlMacros("DELETE {idem_outbox} FROM {idem_outbox} FORCE INDEX (PRIMARY)"),
 	placeholder: questionMark,
 	literal:     mysqlLiteral,
 	maxSeqs:     500, // MariaDB turns a list of 1,000 into a subquery, and may scan for it
@@ -76,6 +64,23 @@ CREATE TABLE IF NOT EXISTS idem_outbox_leases (
 	// MariaDB heeds the first comment, and MySQL the second. CREATE TABLE IF NOT EXISTS needs no
 	// such limit: it waits only where this read does, and no writer queues behind it.
 	probeLocks: "/*M! SET STATEMENT lock_wait_timeout = 1 FOR */ SELECT /*+ SET_VAR(lock_wait_timeout = 1) */ 1 " + noRows,
+}
+
+// mysqlMacros names the indexes. A write that scanned the table, as it would a small one, would wait for
+// every open transaction that has enqueued.
+func mysqlMacros(deleteBySeq string) *strings.Replacer {
+	return strings.NewReplacer(
+		"{now}", "UTC_TIMESTAMP(6)",
+		"{later}", "UTC_TIMESTAMP(6) + INTERVAL @micros MICROSECOND",
+		"{age}", "TIMESTAMPDIFF(MICROSECOND, created_at, UTC_TIMESTAMP(6))",
+		"{in seqs}", "seq IN (@seqs)",
+		"{stamp}", mysqlStamp,
+		"{stamped}", "((seq, "+mysqlStamp+") IN (@pairs)) IS TRUE",
+		"{by seq}", "FORCE INDEX (PRIMARY)",
+		"{by lane}", "FORCE INDEX (idem_outbox_lanes)",
+		"{delete}", deleteBySeq,
+		"{texts}", "CAST(id AS BINARY), CAST(topic AS BINARY), CAST(msg_key AS BINARY)",
+		"{replan}", "TRUE")
 }
 
 // mysqlLiteral leaves no parameters, with which MySQL makes no loose index scan. Text is

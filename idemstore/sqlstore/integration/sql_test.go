@@ -10,7 +10,7 @@ import (
 
 // nameOf tells dialects apart, which aren't comparable.
 func nameOf(d Dialect) string {
-	return map[string]string{PostgreSQL.Schema(): "PostgreSQL", MySQL.Schema(): "MySQL", SQLite.Schema(): "SQLite"}[d.Schema()]
+	return map[string]string{PostgreSQL.Schema(): "PostgreSQL", MySQL.Schema(): "MySQL", SQLite.Schema(): "SQLite", Vitess.Schema(): "MySQL"}[d.Schema()]
 }
 
 func (d database) quote(name string) string {

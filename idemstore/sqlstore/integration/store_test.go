@@ -206,3 +206,15 @@ func TestStricterIsolation(t *testing.T) {
 		})
 	}
 }
+
+func TestOtherDialectsIgnoreOnShard(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, d database) {
+		a := newApp(t, d)
+		for _, key := range []string{"", "5", "6"} {
+			_, err := a.Run(OnShard(t.Context(), key), claimOf("k"), long, a.pay)
+			require.NoError(t, err)
+		}
+		require.Equal(t, 1, a.payments())
+	})
+}

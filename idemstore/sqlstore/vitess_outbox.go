@@ -1,0 +1,72 @@
+package sqlstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/errkind"
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	"github.com/idem-go/idem/idemstore/internal/sqloutbox"
+)
+
+var errNoShard = errkind.New(idem.ErrInvalidOption, "the outbox is sharded, and each shard numbers its own messages: "+
+	"connect to one shard, with KEYSPACE:SHARD as the database, and run a relay for each")
+
+func (o *Outbox) migrateVitess(ctx context.Context) error {
+	if err := idemoutbox.ValidateName(o.Name()); err != nil {
+		return err
+	}
+	_, err := sqlcommon.Call(ctx, o.store.timeout.OrDeadline(ctx), func(ctx context.Context) (struct{}, error) {
+		return struct{}{}, o.store.migrateVitess(ctx, sqloutbox.Vitess.Schema, messagesTable, leasesTable)
+	})
+	if err != nil {
+		return fmt.Errorf("outbox %q: migrate: %w", o.Name(), err)
+	}
+	return nil
+}
+
+// vitessOutboxPool refuses statements that would reach several shards. It sets no isolation level, since
+// Vitess would keep that on the connection.
+type vitessOutboxPool struct {
+	outboxPool
+	store *Store
+}
+
+func (p vitessOutboxPool) Exec(ctx context.Context, query string, args []any) (int64, error) {
+	if err := p.store.requireOneShard(ctx); err != nil {
+		return 0, err
+	}
+	return p.outboxPool.Exec(ctx, query, args)
+}
+
+func (p vitessOutboxPool) Query(ctx context.Context, query string, args []any, each func(sqloutbox.Row) error) error {
+	if err := p.store.requireOneShard(ctx); err != nil {
+		return err
+	}
+	return p.outboxPool.Query(ctx, query, args, each)
+}
+
+// requireOneShard asks each time, since a keyspace may be sharded while its relay runs.
+func (s *Store) requireOneShard(ctx context.Context) error {
+	column, err := s.shardedBy(ctx, messagesTable)
+	if err == nil && column != "" {
+		return errNoShard
+	}
+	return err
+}
+
+// diagnoseVitessRelays is diagnoseRelays, if the pool reaches only one shard.
+func (s *Store) diagnoseVitessRelays(ctx context.Context, found *findings) error {
+	if err := s.requireOneShard(ctx); !errors.Is(err, errNoShard) {
+		return s.diagnoseRelays(ctx, found)
+	}
+	found.add(idemstore.Finding{
+		Kind: idemstore.FindingUnchecked, Warning: true,
+		Problem: "the outbox is sharded, so its relays aren't checked", Fix: "check each shard, with KEYSPACE:SHARD as the database",
+	})
+	return nil
+}

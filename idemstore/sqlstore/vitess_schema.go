@@ -1,0 +1,151 @@
+package sqlstore
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/errkind"
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+)
+
+// vindexColumns has the column by which each table must be sharded. The leases are read on a named shard.
+var vindexColumns = map[string]string{claimsTable.name: "shard_key", messagesTable.name: "msg_key"}
+
+// migrateVitess sends no DDL if the tables exist, since many keyspaces accept it only from their own tools.
+func (s *Store) migrateVitess(ctx context.Context, schema string, tables ...probedTable) error {
+	if _, err := s.poolSession(ctx); err != nil {
+		return err
+	}
+	for i, t := range tables {
+		columns, err := s.showColumns(ctx, t)
+		if err == nil && len(columns) == 0 {
+			create := strings.Replace(splitScript(schema)[i], "IF NOT EXISTS ", "IF NOT EXISTS "+s.qualify(""), 1)
+			if err := execScript(ctx, s.db, create); err != nil {
+				return fmt.Errorf(`creating %s, whose SQL "idem schema %s --dialect vitess" prints: %w`, t.name, t.part, err)
+			}
+			columns, err = s.showColumns(ctx, t)
+		}
+		if err != nil {
+			return err
+		}
+		warnings, err := s.checkVitessTable(ctx, t, columns)
+		for _, warning := range warnings {
+			sqlcommon.Warn(ctx, s.logger, "sqlstore: the table differs from Schema", "table", s.qualify(t.name), "difference", warning)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// diagnoseVitess checks what migrateVitess does. Vitess can't plan the probes of the other dialects.
+func (s *Store) diagnoseVitess(tables ...probedTable) diagnosis {
+	return func(ctx context.Context, found *findings) error {
+		for _, t := range tables {
+			columns, err := s.showColumns(ctx, t)
+			if err != nil {
+				return err
+			}
+			if len(columns) == 0 {
+				found.add(s.noTableFinding(t))
+				return nil
+			}
+			warnings, err := s.checkVitessTable(ctx, t, columns)
+			s.addDifferences(t, warnings, err, found)
+		}
+		if pool, err := s.poolSession(ctx); err != nil || pool.namesShard() { // a relay's pool needs no mode
+			return err
+		}
+		err := requireSingleMode(ctx, s.db)
+		if errors.Is(err, errMode) {
+			problem, fix, _ := strings.Cut(errMode.Error(), ": ")
+			found.add(idemstore.Finding{Kind: idemstore.FindingSetting, Problem: problem, Fix: fix})
+			return nil
+		}
+		return err
+	}
+}
+
+// showColumns returns nothing if the table is missing.
+func (s *Store) showColumns(ctx context.Context, t probedTable) (columns []sqlcommon.Column, err error) {
+	var primary []int
+	err = scanRows(ctx, s.db, "SHOW COLUMNS FROM "+s.qualify(t.name), nil, func(rows *sql.Rows) error {
+		var c sqlcommon.Column
+		var null, key, extra string
+		var defaultValue sql.NullString
+		err := rows.Scan(&c.Name, &c.Type, &null, &key, &defaultValue, &extra)
+		c.Name, c.NotNull, c.HasDefault = strings.ToLower(c.Name), null == "NO", defaultValue.Valid || extra != ""
+		c.Unique, c.Indexed = key == "UNI", key != ""
+		if key == "PRI" {
+			primary = append(primary, len(columns))
+		}
+		columns = append(columns, c)
+		return err
+	})
+	if len(primary) == 1 {
+		columns[primary[0]].Unique = true
+	}
+	if err != nil && s.dialect.isMissingTable(err) {
+		return nil, nil
+	}
+	return columns, err
+}
+
+func (s *Store) checkVitessTable(ctx context.Context, t probedTable, columns []sqlcommon.Column) (warnings []string, err error) {
+	has := func(name string) bool {
+		return slices.ContainsFunc(columns, func(c sqlcommon.Column) bool { return c.Name == name })
+	}
+	for _, name := range t.columns {
+		if !has(name) {
+			return nil, fmt.Errorf("%s lacks the column %s", t.name, name)
+		}
+	}
+	if t.name == claimsTable.name {
+		if !has("shard_key") {
+			return nil, errNoShardColumn
+		}
+		if warnings, err = sqlcommon.CheckTable(columns, s.dialect.types); err != nil {
+			return warnings, err
+		}
+	}
+	want, hasVindex := vindexColumns[t.name]
+	if !hasVindex {
+		return nil, nil
+	}
+	switch got, err := s.shardedBy(ctx, t); {
+	case err != nil && s.dialect.isMissingTable(err):
+		return warnings, fmt.Errorf("the VSchema lacks %s: give its column %s the vindex of your own rows; see %s", t.name, want, vitessManual)
+	case err != nil:
+		return append(warnings, "the VSchema can't be read: "+err.Error()), nil
+	case got != "" && got != want:
+		return warnings, fmt.Errorf("the VSchema shards %s by %s, but must shard it by %s; see %s", t.name, got, want, vitessManual)
+	}
+	return warnings, nil
+}
+
+// shardedBy returns the columns of the table's primary vindex. It is empty if the pool reaches only one shard.
+func (s *Store) shardedBy(ctx context.Context, t probedTable) (columns string, err error) {
+	if pool, err := s.poolSession(ctx); err != nil || pool.namesShard() {
+		return "", err
+	}
+	err = scanRows(ctx, s.db, "SHOW VSCHEMA VINDEXES ON "+s.qualify(t.name), nil, func(rows *sql.Rows) error {
+		if columns != "" {
+			return nil
+		}
+		var ignored sql.RawBytes
+		return rows.Scan(&columns, &ignored, &ignored, &ignored, &ignored)
+	})
+	return columns, err
+}
+
+// namesShard reports whether the DSN's database is KEYSPACE:SHARD.
+func (s *session) namesShard() bool { return strings.ContainsAny(string(s.database), ":/") }
+
+var errAutocommit = errkind.New(idem.ErrInvalidOption, "the dialect Vitess needs autocommit, so remove autocommit=0 from the DSN")
