@@ -25,6 +25,7 @@ Stores, for --store or IDEM_STORE:
 
   postgres://USER:PASSWORD@HOST:5432/DATABASE   or host=HOST dbname=DATABASE; also PGPASSWORD and ~/.pgpass
   mysql://USER:PASSWORD@HOST:3306/DATABASE      or USER:PASSWORD@tcp(HOST)/DATABASE, or @unix(SOCKET)
+  vitess://USER:PASSWORD@HOST:3306/KEYSPACE     or vitess:// and the DSN; KEYSPACE:SHARD for a sharded outbox
   sqlite:PATH
   redis://USER:PASSWORD@HOST:6379/0             or unix://SOCKET; ?cluster=true; ?master_name=NAME for
                                                 sentinels, with sentinel_password=PASSWORD. With ?username
@@ -64,6 +65,8 @@ type address struct {
 	others         []*address // the further URLs of a list of NATS servers
 }
 
+func (a *address) isMySQL() bool { return a.scheme == "mysql" || a.scheme == "vitess" }
+
 // addressFrom parses the value of a flag, or else of its variable.
 func addressFrom(flag, value, variable string) (*address, error) {
 	if value == "" {
@@ -84,7 +87,7 @@ var (
 	hostPattern   = regexp.MustCompile(`^(?:[\w.-]+|%2[Ff][\w.%-]+|\[[0-9A-Fa-f:.]+\])(?::(\d{1,5}))?$`)
 	paramPattern  = regexp.MustCompile(`^[\w.-]+=`)
 	postgresDSN   = regexp.MustCompile(`(?s)^(\w+\s*=.*\s)?(host|service)\s*=`)
-	mysqlDSN      = regexp.MustCompile(`(?s)^(?:mysql://)?((?:.*@)?(?:tcp|unix)\([^)]+\)/.*)`)
+	mysqlDSN      = regexp.MustCompile(`(?s)^(?:(mysql|vitess)://)?((?:.*@)?(?:tcp|unix)\([^)]+\)/.*)`)
 	natsList      = regexp.MustCompile(`,\s*((?:nats|tls|wss?)://)`)
 	tlsParam      = regexp.MustCompile(`(?i)^[\w-]*(ssl|tls)[\w-]*$`)
 )
@@ -104,7 +107,7 @@ func parseAddress(text string) (*address, error) {
 		return &address{scheme: "postgres", dsn: text}, nil
 	}
 	if match := mysqlDSN.FindStringSubmatch(text); match != nil {
-		return &address{scheme: "mysql", dsn: match[1]}, nil
+		return &address{scheme: cmp.Or(match[1], "mysql"), dsn: match[2]}, nil
 	}
 	list := strings.Split(natsList.ReplaceAllString(text, "\x00$1"), "\x00")
 	addr, err := parseURL(list[0])
@@ -292,7 +295,7 @@ type tlsParams struct {
 func (a *address) takeTLSParams() (tlsParams, error) {
 	var enabled bool
 	var err error
-	if value := a.params.Get("tls"); a.scheme != "mysql" || value == "true" || value == "false" { // MySQL's driver has more
+	if value := a.params.Get("tls"); !a.isMySQL() || value == "true" || value == "false" { // MySQL's driver has more
 		enabled, err = a.takeBool("tls")
 	}
 	p := tlsParams{ca: a.take("tls_ca"), cert: a.take("tls_cert"), key: a.take("tls_key")}

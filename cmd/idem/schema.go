@@ -59,10 +59,10 @@ tables, handled messages would run again, and unpublished ones would be lost.`,
 		RunE: a.action(func(_ context.Context, args []string) error { return a.printSchema(dialect, format, selectParts(args)) }),
 	}
 	takePart(cmd)
-	cmd.Flags().StringVar(&dialect, "dialect", "", "postgres, mysql or sqlite (default: that of the store's URL)")
+	cmd.Flags().StringVar(&dialect, "dialect", "", "postgres, mysql, vitess or sqlite (default: that of the store's URL)")
 	cmd.Flags().StringVar(&format, "format", "sql", "sql, goose, atlas or flyway")
 	cmd.Flags().StringVar(&a.store, "store", "", "the store's `URL`, or $"+storeVariable)
-	completeFlag(cmd, "dialect", "postgres", "mysql", "sqlite")
+	completeFlag(cmd, "dialect", "postgres", "mysql", "vitess", "sqlite")
 	completeFlag(cmd, "format", "sql", "goose", "atlas", "flyway")
 	return cmd
 }
@@ -81,7 +81,7 @@ func (a *app) printSchema(dialectName, format string, selected []part) error {
 	}
 	dialect, ok := dialects[dialectName]
 	if !ok {
-		return exitErrorf(exitUsage, "the dialect is %q, but must be postgres, mysql or sqlite", dialectName)
+		return exitErrorf(exitUsage, "the dialect is %q, but must be postgres, mysql, vitess or sqlite", dialectName)
 	}
 	var scripts []string
 	for _, p := range selected {
@@ -125,7 +125,7 @@ func (a *app) migrate(ctx context.Context, selected []part, create bool) error {
 		return err
 	}
 	defer db.Close()
-	if a.schema != "" && addr.scheme != "mysql" && !create {
+	if a.schema != "" && !addr.isMySQL() && !create {
 		if err := checkPostgresSchema(ctx, db, a.schema); err != nil {
 			return err
 		}

@@ -35,6 +35,7 @@ var dialects = map[string]sqlstore.Dialect{
 	"postgres":   sqlstore.PostgreSQL,
 	"postgresql": sqlstore.PostgreSQL,
 	"mysql":      sqlstore.MySQL,
+	"vitess":     sqlstore.Vitess,
 	"sqlite":     sqlstore.SQLite,
 }
 
@@ -44,7 +45,7 @@ func (a *app) storeAddress() (*address, error) {
 		return nil, err
 	}
 	if _, isSQL := dialects[addr.scheme]; !isSQL && !addr.isRedis() {
-		return nil, exitErrorf(exitUsage, "the store's scheme is %q, but must be postgres, mysql, sqlite, redis or rediss", addr.scheme)
+		return nil, exitErrorf(exitUsage, "the store's scheme is %q, but must be postgres, mysql, vitess, sqlite, redis or rediss", addr.scheme)
 	}
 	if a.schema != "" && (addr.isRedis() || addr.scheme == "sqlite") {
 		return nil, exitErrorf(exitUsage, "--schema is for PostgreSQL and MySQL, but the store is %s", addr.scheme)
@@ -92,7 +93,7 @@ func connectSQL(ctx context.Context, addr *address, createFile bool) (db *sql.DB
 	switch addr.scheme {
 	case "postgres", "postgresql":
 		db, err = openDB(postgresConnector(addr))
-	case "mysql":
+	case "mysql", "vitess":
 		db, err = openDB(mysqlConnector(addr))
 	case "sqlite":
 		db, err = openSQLite(addr.path, createFile)
@@ -195,7 +196,7 @@ func mysqlConnector(addr *address) (driver.Connector, error) {
 		return nil, exitError{err, exitUsage}
 	}
 	if config.DBName == "" {
-		return nil, exitErrorf(exitUsage, "the URL names no database, as in mysql://HOST/DATABASE")
+		return nil, exitErrorf(exitUsage, "the URL names no database, as in %s://HOST/DATABASE", addr.scheme)
 	}
 	if err := checkVariables(config.Params, "tls=true, or tls=skip-verify, which doesn't verify the server"); err != nil {
 		return nil, err
