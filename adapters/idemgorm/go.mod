@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261228235131-2a511f47865b
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261228234228-83953c808f88
+	github.com/idem-go/idem v0.0.0-20261229000106-a6d9e9af2c3c
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229000106-a6d9e9af2c3c
 	gorm.io/gorm v1.31.2
 )
 

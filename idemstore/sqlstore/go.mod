@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261228235131-2a511f47865b
+require github.com/idem-go/idem v0.0.0-20261229000106-a6d9e9af2c3c
