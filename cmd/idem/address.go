@@ -25,7 +25,8 @@ Stores, for --store or IDEM_STORE:
 
   postgres://USER:PASSWORD@HOST:5432/DATABASE   or host=HOST dbname=DATABASE; also PGPASSWORD and ~/.pgpass
   mysql://USER:PASSWORD@HOST:3306/DATABASE      or USER:PASSWORD@tcp(HOST)/DATABASE, or @unix(SOCKET)
-  vitess://USER:PASSWORD@HOST:3306/KEYSPACE     or vitess:// and the DSN; KEYSPACE:SHARD for a sharded outbox
+  vitess://USER:PASSWORD@HOST:3306/KEYSPACE     with ?transaction_mode=%27single%27, or vitess:// and the DSN;
+                                                KEYSPACE:SHARD only for a sharded outbox
   sqlite:PATH
   redis://USER:PASSWORD@HOST:6379/0             or unix://SOCKET; ?cluster=true; ?master_name=NAME for
                                                 sentinels, with sentinel_password=PASSWORD. With ?username

@@ -52,6 +52,7 @@ func (s *Store) Release(ctx context.Context, c idemstore.Claim) error {
 
 // Forget removes a claim, running or done, and reports whether there was one. It doesn't
 // see the claim of a transaction that is under way. A message may have two claims: see [idemstore.MessageID].
+// On [Vitess] it removes that ID from all shards.
 func (s *Store) Forget(ctx context.Context, id idemstore.ID) (bool, error) {
 	return s.execStandalone(s.withoutShard(ctx), "forget", s.sql.forget, values{"id": id[:]})
 }
@@ -76,16 +77,20 @@ func (s *Store) lookupIn(ctx context.Context, begin Begin, id idemstore.ID) (*id
 func (s *Store) lookup(ctx context.Context, tx Tx, id idemstore.ID) (*idemstore.Record, error) {
 	var rec idemstore.Record
 	var token, fingerprint []byte
+	var done sql.NullBool
 	var left int64
 	text, args := s.sql.lookup.bind(ctx, values{"id": id[:]})
-	err := scanRow(ctx, tx, text, args, &token, &fingerprint, &rec.Done, &rec.Result, &left)
+	err := scanRow(ctx, tx, text, args, &token, &fingerprint, &done, &rec.Result, &left)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	rec.ID = id
+	if !done.Valid {
+		return nil, errDirtyReads
+	}
+	rec.ID, rec.Done = id, done.Bool
 	copy(rec.Token[:], token)
 	copy(rec.Fingerprint[:], fingerprint)
 	rec.Left = time.Duration(left) * time.Microsecond

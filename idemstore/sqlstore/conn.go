@@ -19,7 +19,7 @@ func withConn(ctx context.Context, db *sql.DB, use func(*sql.Conn) error) error 
 			return err
 		}
 		defer conn.Close()
-		if err = use(conn); sqlcommon.IsReadOnly(err) {
+		if err = use(conn); sqlcommon.IsReadOnly(err) || errors.Is(err, errDirtyReads) {
 			discard(conn)
 		}
 		return err

@@ -36,6 +36,7 @@ type Dialect struct {
 	replace    string // follows them: replaces the existing row on CONDITION
 	afterBegin string // follows that, in the claim of InTx
 	finish     string // writes the result of a claim that this transaction has written
+	lookup     string // takes the place of the common statement, unless it is empty
 	verify     string // selects that claim
 	columns    string // describes each sqlcommon.Column of the table
 	firstBatch string // is run by recordBatch
@@ -68,7 +69,8 @@ var (
 	SQLite = sqliteDialect()
 	// Vitess is MySQL behind Vitess 24, with or without shards. The DSN must have
 	// transaction_mode=%27single%27, and on a sharded keyspace each claim needs [OnShard]. Duplicates of
-	// running work wait for it, and hold a connection meanwhile. See docs/clusters.md.
+	// running work wait for it, and hold a connection meanwhile. The keys that the store makes for ClaimFirst
+	// and the shared guard are numbers, which the vindex binary puts on one shard. See docs/clusters.md.
 	Vitess = vitessDialect()
 )
 

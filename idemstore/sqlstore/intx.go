@@ -48,7 +48,7 @@ type Begin = func(ctx context.Context, work func(ctx context.Context, tx Tx) err
 // commits alone.
 //
 // Give the store the pool that begin uses, so that the store can discard read-only connections
-// after a failover.
+// after a failover. On [Vitess] it looks for duplicates there.
 func (s *Store) InTx(begin Begin) idemstore.Runner {
 	aside := func(ctx context.Context, do func(context.Context, Tx) error) error {
 		return begin(ctx, func(ctx context.Context, tx Tx) error {

@@ -21,9 +21,6 @@ const mysqlSession = "SELECT CONNECTION_ID(), CAST(DATABASE() AS BINARY), @@auto
 func (s *Store) readSession(ctx context.Context, tx Tx) (*session, error) {
 	var read session
 	err := scanRow(ctx, tx, s.dialect.session, nil, &read.connection, &read.database, &read.autocommit, &read.version)
-	if err == nil && s.isVitess() && !read.autocommit {
-		err = errAutocommit
-	}
 	if err == nil {
 		s.noteServer(ctx, read.version)
 	}
@@ -42,6 +39,9 @@ func (s *Store) poolSession(ctx context.Context) (*session, error) {
 	read, err := sqlcommon.Call(ctx, s.timeout, func(ctx context.Context) (*session, error) { return s.readSession(ctx, s.db) })
 	if err != nil {
 		return nil, err
+	}
+	if s.isVitess() && !read.autocommit {
+		return nil, errAutocommit
 	}
 	s.session.Store(read)
 	return read, nil

@@ -125,8 +125,8 @@ func (o *Outbox) enqueue(ctx context.Context, scope *txScope, tx Tx, msgs []idem
 func (o *Outbox) write(ctx context.Context, tx Tx, msgs []idemoutbox.Message) error {
 	_, err := sqlcommon.Call(ctx, o.store.timeout, func(ctx context.Context) (struct{}, error) {
 		err := o.store.dialect.requireTx(ctx, tx)
-		if err == nil && o.store.isVitess() && scopeOf(ctx, tx) == nil { // a claim has checked the mode
-			err = requireSingleMode(ctx, tx)
+		if err == nil && o.store.isVitess() {
+			err = o.store.checkVitessEnqueue(ctx, tx, msgs)
 		}
 		return struct{}{}, err
 	})

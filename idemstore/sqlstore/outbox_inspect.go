@@ -37,6 +37,11 @@ func (s *Store) OutboxNames(ctx context.Context) ([]string, error) {
 	query := "SELECT outbox FROM " + s.qualify(leasesTable.name) +
 		" UNION SELECT DISTINCT outbox FROM " + s.qualify(messagesTable.name) + " ORDER BY outbox"
 	names, err := callIn(ctx, s.timeout, s.maintain, func(ctx context.Context, tx Tx) (names []string, err error) {
+		if s.isVitess() {
+			if err := s.requireOneShard(ctx); err != nil {
+				return nil, err
+			}
+		}
 		err = scanRows(ctx, tx, query, nil, func(rows *sql.Rows) error {
 			var name string
 			err := rows.Scan(&name)

@@ -22,6 +22,7 @@ import (
 const (
 	vitessName        = "Vitess"
 	vitessShardColumn = "shard_key   varbinary(255) NOT NULL DEFAULT '0'"
+	readUncommitted   = "READ-UNCOMMITTED"
 	// Outside of a transaction, each shard commits its part alone. A scan would wait for rows that are locked.
 	vitessDelete = "DELETE /*+ INDEX(idem_claims PRIMARY) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ FROM"
 )
@@ -48,6 +49,9 @@ func vitessDialect() Dialect {
 		// The NULL refuses another mode without a round trip.
 		insertInTx: insert + `(@id, @token, @fingerprint, IF(@@transaction_mode = 'SINGLE', @done, NULL), @result, UNTIL{, @shard_key})`,
 		replace:    replace,
+		// The NULL is for errDirtyReads. Without a key, the order picks the same one of several shards' claims each time.
+		lookup: `SELECT token, fingerprint, IF(@@transaction_isolation = '` + readUncommitted + `', NULL, done), result, REST
+			FROM CLAIMS WHERE id = @id AND expires_at > NOW` + onShard + ` ORDER BY token`,
 		finish:     mysql.finish + onShard,
 		verify:     `SELECT 1 FROM CLAIMS WHERE id = @id AND token = @token` + onShard + ` FOR UPDATE`,
 		firstBatch: insert + `ROWS` + replace,
@@ -85,18 +89,25 @@ func (s *Store) recordBatchOnVitess(ctx context.Context, tx Tx, ids []idemstore.
 	}
 	token := idemstore.NewToken()
 	v := values{"token": token[:], "token_hex": hex.EncodeToString(token[:]), "fingerprint": []byte{}, "done": true, "time": keep.Microseconds()}
-	literals, rows := make([]string, len(ids)), make([]string, len(ids))
+	rows := make([]string, len(ids))
 	for i, id := range ids {
-		literals[i] = fmt.Sprintf("x'%x'", id[:])
-		rows[i] = fmt.Sprintf("(%s, x'%x', '', true, NULL, UNTIL{, @shard_key})", literals[i], token[:])
+		rows[i] = fmt.Sprintf("(x'%x', x'%x', '', true, NULL, UNTIL{, @shard_key})", id[:], token[:])
 	}
 	insert := s.compile(strings.NewReplacer("ROWS", strings.Join(rows, ", "), "CONDITION", expired).Replace(s.dialect.firstBatch))
 	if allNew, err := s.exec(ctx, tx, insert, v); err != nil || allNew {
 		return recorded{written: ids, readOthers: true}, err
 	}
-	query := s.compile(`SELECT id, ` + mysqlRowState + ` FROM CLAIMS WHERE id IN (` + strings.Join(literals, ", ") + `)` + onShard + ` FOR UPDATE`)
+	query := s.compile(`SELECT id, ` + mysqlRowState + ` FROM CLAIMS WHERE ` + isAmong(ids) + onShard + ` FOR UPDATE`)
 	text, args := query.bind(ctx, v)
 	return readRecorded(ctx, tx, text, args, len(ids))
+}
+
+func isAmong(ids []idemstore.ID) string {
+	literals := make([]string, len(ids))
+	for i, id := range ids {
+		literals[i] = fmt.Sprintf("x'%x'", id[:])
+	}
+	return "id IN (" + strings.Join(literals, ", ") + ")"
 }
 
 // sweepVitess deletes by key, since a DELETE with a LIMIT would take a transaction on several shards. It
@@ -108,11 +119,7 @@ func (s *Store) sweepVitess(ctx context.Context) (int64, error) {
 		if err != nil || len(ids) == 0 {
 			return 0, err
 		}
-		literals := make([]string, len(ids))
-		for i, id := range ids {
-			literals[i] = fmt.Sprintf("x'%x'", id[:])
-		}
-		remove := s.compile("DELETE FROM CLAIMS WHERE id IN (" + strings.Join(literals, ", ") + ") AND expires_at <= NOW")
+		remove := s.compile("DELETE FROM CLAIMS WHERE " + isAmong(ids) + " AND expires_at <= NOW")
 		return int64(len(ids)), execScript(ctx, tx, remove.text)
 	})
 }

@@ -16,18 +16,23 @@ import (
 const (
 	vitessManual = "https://github.com/idem-go/idem/blob/main/docs/clusters.md#vitess"
 	dialectHint  = "this server is Vitess, so use the dialect sqlstore.Vitess, and vitess:// for the command idem; see " + vitessManual
-	shardHint    = "a transaction can use only one shard, so OnShard and the Key of each event must have the key of the work's rows"
+	shardHint    = "a transaction can use only one shard, so OnShard and the Key of each event must have the key of the work's rows, " +
+		"and idem's tables the same vindex"
+	modeProblem = "Vitess could commit work without its claim or its events"
+	modeFix     = "put transaction_mode=%27single%27 into the DSN"
 )
 
 var (
-	errMode = errkind.New(idem.ErrInvalidOption, "Vitess could commit work without its claim or its events: "+
-		"put transaction_mode=%%27single%%27 into the DSN")
+	errMode       = errkind.New(idem.ErrInvalidOption, "%s: %s", modeProblem, modeFix)
+	errVSchema    = errkind.New(idem.ErrInvalidOption, "give idem's tables the vindex of your own in the VSchema: see %s", vitessManual)
+	errDirtyReads = errors.New("the connection is at READ UNCOMMITTED, so it would see what is later rolled back; " +
+		"Vitess keeps the level of a transaction on its connection, so give such transactions another pool")
 	errNoShardKey = errkind.New(idem.ErrInvalidOption, "the keyspace is sharded, so a claim needs the key of its work: "+
 		"pass a context of sqlstore.OnShard, and use Inbox in place of BatchInbox, whose messages have no common shard")
 	errNoShardColumn = errkind.New(idem.ErrInvalidOption, "the table is that of the dialect MySQL: "+
 		"run ALTER TABLE idem_claims ADD COLUMN %s", strings.Join(strings.Fields(vitessShardColumn), " "))
 	errBadShardKey   = errors.Join(sqlerr.ErrShardKey, idem.ErrInvalidOption)
-	errUnmapped      = errkind.New(errBadShardKey, "the vindex can't map the key of OnShard; hash takes only numbers from 0")
+	errUnmapped      = errkind.New(errBadShardKey, "the vindex can't map the key of OnShard; hash needs a number from 0, and a vindex for text needs UTF-8")
 	errOtherShard    = errors.New(shardHint)
 	errEndedOnVitess = fmt.Errorf("%w; Vitess also rolls back at a statement for another shard: %w", errEnded, errOtherShard)
 )
@@ -42,6 +47,8 @@ var vitessCauses = []struct {
 	{"Unknown column 'shard_key'", errNoShardColumn},
 	{"could not map [NULL]", errNoShardKey},
 	{"could not map", errUnmapped},
+	{"cannot normalize", errUnmapped},
+	{"does not have a primary vindex", errVSchema},
 }
 
 // explainVitess adds the cure to the error of a statement on idem_claims, if the server is Vitess.

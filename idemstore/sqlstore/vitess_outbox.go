@@ -2,8 +2,10 @@ package sqlstore
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemoutbox"
@@ -29,6 +31,26 @@ func (o *Outbox) migrateVitess(ctx context.Context) error {
 	return nil
 }
 
+// checkVitessEnqueue refuses a message without a key if there are shards. It would fail only for some work.
+func (s *Store) checkVitessEnqueue(ctx context.Context, tx Tx, msgs []idemoutbox.Message) error {
+	if scopeOf(ctx, tx) == nil { // or else a claim has checked the mode
+		if err := requireSingleMode(ctx, tx); err != nil {
+			return err
+		}
+	}
+	if !slices.ContainsFunc(msgs, func(m idemoutbox.Message) bool { return m.Key == "" }) {
+		return nil
+	}
+	conn, err := s.readSession(ctx, tx) // the outbox's own pool may be that of a relay
+	if err != nil {
+		return err
+	}
+	if column, err := s.shardedBy(ctx, tx, conn, messagesTable); err != nil || column == "" {
+		return err
+	}
+	return fmt.Errorf("%w: its Key is empty, but on a sharded keyspace it must be the key of the work's rows", idemoutbox.ErrInvalid)
+}
+
 // vitessOutboxPool refuses statements that would reach several shards. It sets no isolation level, since
 // Vitess would keep that on the connection.
 type vitessOutboxPool struct {
@@ -47,12 +69,29 @@ func (p vitessOutboxPool) Query(ctx context.Context, query string, args []any, e
 	if err := p.store.requireOneShard(ctx); err != nil {
 		return err
 	}
-	return p.outboxPool.Query(ctx, query, args, each)
+	conn, err := p.db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	var level string
+	if err := scanRow(ctx, conn, "SELECT @@transaction_isolation", nil, &level); err != nil {
+		return err
+	}
+	if level == readUncommitted {
+		discard(conn)
+		return errDirtyReads
+	}
+	return scanRows(ctx, conn, query, args, func(rows *sql.Rows) error { return each(rows) })
 }
 
 // requireOneShard asks each time, since a keyspace may be sharded while its relay runs.
 func (s *Store) requireOneShard(ctx context.Context) error {
-	column, err := s.shardedBy(ctx, messagesTable)
+	pool, err := s.poolSession(ctx)
+	if err != nil {
+		return err
+	}
+	column, err := s.shardedBy(ctx, s.db, pool, messagesTable)
 	if err == nil && column != "" {
 		return errNoShard
 	}

@@ -19,22 +19,23 @@ var vindexColumns = map[string]string{claimsTable.name: "shard_key", messagesTab
 
 // migrateVitess sends no DDL if the tables exist, since many keyspaces accept it only from their own tools.
 func (s *Store) migrateVitess(ctx context.Context, schema string, tables ...probedTable) error {
-	if _, err := s.poolSession(ctx); err != nil {
+	pool, err := s.poolSession(ctx)
+	if err != nil {
 		return err
 	}
 	for i, t := range tables {
-		columns, err := s.showColumns(ctx, t)
+		columns, err := s.showColumns(ctx, pool, t)
 		if err == nil && len(columns) == 0 {
-			create := strings.Replace(splitScript(schema)[i], "IF NOT EXISTS ", "IF NOT EXISTS "+s.qualify(""), 1)
+			create := strings.Replace(splitScript(schema)[i], "IF NOT EXISTS ", "IF NOT EXISTS "+s.qualifyIn(pool, ""), 1)
 			if err := execScript(ctx, s.db, create); err != nil {
 				return fmt.Errorf(`creating %s, whose SQL "idem schema %s --dialect vitess" prints: %w`, t.name, t.part, err)
 			}
-			columns, err = s.showColumns(ctx, t)
+			columns, err = s.showColumns(ctx, pool, t)
 		}
 		if err != nil {
 			return err
 		}
-		warnings, err := s.checkVitessTable(ctx, t, columns)
+		warnings, err := s.checkVitessTable(ctx, pool, t, columns)
 		for _, warning := range warnings {
 			sqlcommon.Warn(ctx, s.logger, "sqlstore: the table differs from Schema", "table", s.qualify(t.name), "difference", warning)
 		}
@@ -48,8 +49,12 @@ func (s *Store) migrateVitess(ctx context.Context, schema string, tables ...prob
 // diagnoseVitess checks what migrateVitess does. Vitess can't plan the probes of the other dialects.
 func (s *Store) diagnoseVitess(tables ...probedTable) diagnosis {
 	return func(ctx context.Context, found *findings) error {
+		pool, err := s.poolSession(ctx)
+		if err != nil {
+			return err
+		}
 		for _, t := range tables {
-			columns, err := s.showColumns(ctx, t)
+			columns, err := s.showColumns(ctx, pool, t)
 			if err != nil {
 				return err
 			}
@@ -57,16 +62,20 @@ func (s *Store) diagnoseVitess(tables ...probedTable) diagnosis {
 				found.add(s.noTableFinding(t))
 				return nil
 			}
-			warnings, err := s.checkVitessTable(ctx, t, columns)
+			warnings, err := s.checkVitessTable(ctx, pool, t, columns)
+			if errors.Is(err, errVSchema) {
+				problem := strings.TrimSuffix(err.Error(), "; "+errVSchema.Error())
+				found.add(idemstore.Finding{Kind: idemstore.FindingSchema, Problem: problem, Fix: errVSchema.Error()})
+				err = nil
+			}
 			s.addDifferences(t, warnings, err, found)
 		}
-		if pool, err := s.poolSession(ctx); err != nil || pool.namesShard() { // a relay's pool needs no mode
-			return err
+		if pool.namesShard() { // a relay's pool needs no mode
+			return nil
 		}
-		err := requireSingleMode(ctx, s.db)
+		err = requireSingleMode(ctx, s.db)
 		if errors.Is(err, errMode) {
-			problem, fix, _ := strings.Cut(errMode.Error(), ": ")
-			found.add(idemstore.Finding{Kind: idemstore.FindingSetting, Problem: problem, Fix: fix})
+			found.add(idemstore.Finding{Kind: idemstore.FindingSetting, Problem: modeProblem, Fix: modeFix})
 			return nil
 		}
 		return err
@@ -74,9 +83,9 @@ func (s *Store) diagnoseVitess(tables ...probedTable) diagnosis {
 }
 
 // showColumns returns nothing if the table is missing.
-func (s *Store) showColumns(ctx context.Context, t probedTable) (columns []sqlcommon.Column, err error) {
+func (s *Store) showColumns(ctx context.Context, pool *session, t probedTable) (columns []sqlcommon.Column, err error) {
 	var primary []int
-	err = scanRows(ctx, s.db, "SHOW COLUMNS FROM "+s.qualify(t.name), nil, func(rows *sql.Rows) error {
+	err = scanRows(ctx, s.db, "SHOW COLUMNS FROM "+s.qualifyIn(pool, t.name), nil, func(rows *sql.Rows) error {
 		var c sqlcommon.Column
 		var null, key, extra string
 		var defaultValue sql.NullString
@@ -98,7 +107,7 @@ func (s *Store) showColumns(ctx context.Context, t probedTable) (columns []sqlco
 	return columns, err
 }
 
-func (s *Store) checkVitessTable(ctx context.Context, t probedTable, columns []sqlcommon.Column) (warnings []string, err error) {
+func (s *Store) checkVitessTable(ctx context.Context, pool *session, t probedTable, columns []sqlcommon.Column) (warnings []string, err error) {
 	has := func(name string) bool {
 		return slices.ContainsFunc(columns, func(c sqlcommon.Column) bool { return c.Name == name })
 	}
@@ -119,23 +128,24 @@ func (s *Store) checkVitessTable(ctx context.Context, t probedTable, columns []s
 	if !hasVindex {
 		return nil, nil
 	}
-	switch got, err := s.shardedBy(ctx, t); {
+	switch got, err := s.shardedBy(ctx, s.db, pool, t); {
 	case err != nil && s.dialect.isMissingTable(err):
-		return warnings, fmt.Errorf("the VSchema lacks %s: give its column %s the vindex of your own rows; see %s", t.name, want, vitessManual)
+		return warnings, fmt.Errorf("the VSchema lacks %s, which must be sharded by %s; %w", t.name, want, errVSchema)
 	case err != nil:
 		return append(warnings, "the VSchema can't be read: "+err.Error()), nil
 	case got != "" && got != want:
-		return warnings, fmt.Errorf("the VSchema shards %s by %s, but must shard it by %s; see %s", t.name, got, want, vitessManual)
+		return warnings, fmt.Errorf("the VSchema shards %s by %s, but must shard it by %s, "+
+			"and rows that stay on their old shards are no longer found; %w", t.name, got, want, errVSchema)
 	}
 	return warnings, nil
 }
 
-// shardedBy returns the columns of the table's primary vindex. It is empty if the pool reaches only one shard.
-func (s *Store) shardedBy(ctx context.Context, t probedTable) (columns string, err error) {
-	if pool, err := s.poolSession(ctx); err != nil || pool.namesShard() {
-		return "", err
+// shardedBy returns the columns of the table's primary vindex. It is empty if tx reaches only one shard.
+func (s *Store) shardedBy(ctx context.Context, tx Tx, of *session, t probedTable) (columns string, err error) {
+	if of.namesShard() {
+		return "", nil
 	}
-	err = scanRows(ctx, s.db, "SHOW VSCHEMA VINDEXES ON "+s.qualify(t.name), nil, func(rows *sql.Rows) error {
+	err = scanRows(ctx, tx, "SHOW VSCHEMA VINDEXES ON "+s.qualify(t.name), nil, func(rows *sql.Rows) error {
 		if columns != "" {
 			return nil
 		}
@@ -147,5 +157,13 @@ func (s *Store) shardedBy(ctx context.Context, t probedTable) (columns string, e
 
 // namesShard reports whether the DSN's database is KEYSPACE:SHARD.
 func (s *session) namesShard() bool { return strings.ContainsAny(string(s.database), ":/") }
+
+// qualifyIn leaves the keyspace out for a shard, whose MySQL doesn't know that name.
+func (s *Store) qualifyIn(pool *session, name string) string {
+	if pool.namesShard() {
+		return name
+	}
+	return s.qualify(name)
+}
 
 var errAutocommit = errkind.New(idem.ErrInvalidOption, "the dialect Vitess needs autocommit, so remove autocommit=0 from the DSN")

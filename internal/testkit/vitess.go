@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// VitessDSN returns the manual's DSN for a keyspace of scripts/servers, or for one of its shards. The
+// VitessDSN returns a DSN for a keyspace of scripts/servers, or for one of its shards. The
 // keyspaces one, two and four have that many shards. numbers has two, with the vindex hash.
 func VitessDSN(t testing.TB, keyspace string) string {
 	Slow(t)

@@ -205,9 +205,15 @@ func TestVitessOutbox(t *testing.T) {
 	_, acquireErr := outbox.Acquire(t.Context(), "relay", time.Minute)
 	_, retryErr := outbox.Retry(t.Context(), 1)
 	_, discardErr := outbox.Discard(t.Context(), 1)
-	for _, err := range []error{acquireErr, retryErr, discardErr} {
+	_, namesErr := k.OutboxNames(t.Context())
+	for _, err := range []error{acquireErr, retryErr, discardErr, namesErr} {
 		require.ErrorContains(t, err, "KEYSPACE:SHARD")
 	}
+	onShard := k.with(t, "/four", "/four:-40", WithSchema("four")).Outbox("events")
+	require.NoError(t, onShard.Migrate(t.Context()))
+	require.ErrorIs(t, byAccount(ways["Inbox"](t, k.Runner, func(ctx context.Context, _ int) error {
+		return onShard.Enqueuer(k.db).Enqueue(ctx, idemoutbox.Message{Topic: "paid"})
+	}))(t.Context(), 0), idemoutbox.ErrInvalid)
 
 	var mu sync.Mutex
 	var calls, published atomic.Int64

@@ -302,3 +302,27 @@ func TestVitessDeployFromTheDialectMySQL(t *testing.T) {
 	payAll(t, append(olds, pay, ways["BatchInbox"](t, k.Runner, k.credit)), 300)
 	checkBooks(t, k.db, 300)
 }
+
+// Vitess keeps the level of a transaction on its connection.
+func TestVitessReadsNothingUncommitted(t *testing.T) {
+	k, ctx := openKeyspace(t, "one"), t.Context()
+	other := k.with(t, "", "")
+	other.db.SetMaxOpenConns(1)
+	leakLevel := func() {
+		require.NoError(t, BeginFunc(ctx, other.db, &sql.TxOptions{Isolation: sql.LevelReadUncommitted}, succeeds))
+	}
+	_, err := k.Run(ctx, claimOf("k"), long, func(context.Context) ([]byte, error) {
+		leakLevel()
+		_, _, err := other.Lookup(ctx, claimOf("k").ID)
+		assert.ErrorContains(t, err, "READ UNCOMMITTED")
+		_, found, err := other.Lookup(ctx, claimOf("k").ID)
+		assert.False(t, found)
+		return nil, err
+	})
+	require.NoError(t, err)
+	leakLevel()
+	_, err = other.Outbox("events").Stats(ctx)
+	require.ErrorContains(t, err, "READ UNCOMMITTED")
+	_, err = other.Outbox("events").Stats(ctx)
+	require.NoError(t, err)
+}
