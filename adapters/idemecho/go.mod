@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemecho
 go 1.26.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261229000106-a6d9e9af2c3c
+	github.com/idem-go/idem v0.0.0-20261229001442-2ac36a072db0
 	github.com/labstack/echo/v4 v4.16.6
 	github.com/stretchr/testify v1.12.1
 )

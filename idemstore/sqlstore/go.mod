@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261229000106-a6d9e9af2c3c
+require github.com/idem-go/idem v0.0.0-20261229001442-2ac36a072db0
