@@ -28,7 +28,9 @@ func TestVitessNestedTransactions(t *testing.T) {
 		require.NoError(t, errors.Join(orm.Use(idemgorm.Plugin{}), s.store.Migrate(t.Context()),
 			orm.Exec("CREATE TABLE accounts (id bigint PRIMARY KEY, cents bigint)").Error, orm.Create(&account{ID: 5}).Error))
 		work := func(ctx context.Context) error {
-			credit := func(tx *gorm.DB) error { return tx.Model(&account{ID: 5}).Update("cents", gorm.Expr("cents + 1")).Error }
+			credit := func(tx *gorm.DB) error {
+				return tx.Model(&account{ID: 5}).Update("cents", gorm.Expr("cents + 1")).Error
+			}
 			for _, result := range []error{nil, errOwn} {
 				require.Equal(t, result, orm.WithContext(ctx).Transaction(func(tx *gorm.DB) error { return cmp.Or(credit(tx), result) }))
 				require.Equal(t, result, sqlstore.BeginFunc(ctx, db, nil, func(*sql.Tx) error { return cmp.Or(credit(orm.WithContext(ctx)), result) }))
