@@ -59,18 +59,13 @@ func (a *attempt) runInTx(ctx context.Context, t *transaction) error {
 	if err := a.checkTx(ctx, t); err != nil {
 		return err
 	}
-	earlier := a.scope
+	earlier, detached, returned := a.scope, context.WithoutCancel(ctx), false
+	defer func() { a.leaveIfCutOff(detached, t, returned) }()
 	err := a.underLock(ctx, t, func() error { return a.claimAndWork(ctx, t) })
-	ctx, last := context.WithoutCancel(ctx), err
+	returned = true
 	if workBegan := a.scope != earlier; workBegan {
-		a.readyToCommit, a.disconnected = err == nil, false
-		if err != nil && !isRefusal(err) {
-			last = t.exec(ctx, a.store.dialect.ping) // the work's error may hide the driver's, or be about another connection
-			a.disconnected = t.isLost(last)
-		}
-	}
-	if isCutOff(last) {
-		return errors.Join(err, t.disconnectCutOff(ctx))
+		a.readyToCommit = err == nil
+		a.disconnected = err != nil && !isRefusal(err) && t.isLost(detached, a.store.dialect.ping)
 	}
 	return err
 }
@@ -175,6 +170,19 @@ func (a *attempt) writeResult(ctx context.Context, t *transaction, result []byte
 		return a.errClaimGone(ctx, t)
 	}
 	return a.store.wrapError("result", err)
+}
+
+// errClaimGone is for work that has succeeded, but whose claim has gone.
+func (a *attempt) errClaimGone(ctx context.Context, t *transaction) error {
+	switch a.store.dialect.name {
+	case vitessName:
+		return errEndedOnVitess
+	case MySQL.name:
+		if err := a.blameGalera(ctx, t); err != nil {
+			return err
+		}
+	}
+	return a.store.withSchemaHint(errEnded)
 }
 
 // finish reports whether the transaction still has its claim. Without a result it only reads, since an

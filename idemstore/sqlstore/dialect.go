@@ -36,8 +36,8 @@ type Dialect struct {
 	replace    string // follows them: replaces the existing row on CONDITION
 	afterBegin string // follows that, in the claim of InTx
 	finish     string // writes the result of a claim that this transaction has written
-	lookup     string // takes the place of the common statement, unless it is empty
 	verify     string // selects that claim
+	lookup     string // selects a claim that hasn't expired; empty: the common statement does
 	columns    string // describes each sqlcommon.Column of the table
 	firstBatch string // is run by recordBatch
 

@@ -20,21 +20,15 @@ const galeraHint = "Galera does that without an error while a SELECT is being pr
 // errBatchGone is for a batch whose rows have gone since it wrote or locked them.
 var errBatchGone = fmt.Errorf("%w; %s", sqlerr.ErrConflict, galeraHint)
 
-// errClaimGone is for work that has succeeded, but whose claim has gone. On Galera that is a conflict,
-// unless statements of the work may have been committed alone, as under a user's Begin.
-func (a *attempt) errClaimGone(ctx context.Context, t *transaction) error {
-	switch {
-	case a.store.isVitess():
-		return errEndedOnVitess
-	case a.store.dialect.name != MySQL.name:
-		return a.store.withSchemaHint(errEnded)
-	}
+// blameGalera returns the error for a claim that has gone, or nil if the server isn't Galera. There it is a
+// conflict, unless statements of the work may have been committed alone, as under a user's Begin.
+func (a *attempt) blameGalera(ctx context.Context, t *transaction) error {
 	onGalera, err := send(ctx, t, isGalera)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w; then: %w", errEnded, err)
 	case !onGalera:
-		return a.store.withSchemaHint(errEnded)
+		return nil
 	case a.runner.callSite == "":
 		return fmt.Errorf("%w; %s", errEnded, galeraHint)
 	}
@@ -73,26 +67,31 @@ var galeraCheck = setupCheck{
 
 // warnOfGalera ends a Migrate.
 func (s *Store) warnOfGalera(ctx context.Context) {
-	found, _ := sqlcommon.Call(ctx, s.timeout, func(ctx context.Context) (found findings, _ error) {
+	found, err := sqlcommon.Call(ctx, s.timeout, func(ctx context.Context) (found findings, _ error) {
 		s.runCheck(ctx, galeraCheck, claimsTable.name, &found)
 		return found, nil
 	})
+	if err != nil {
+		found.addUnchecked(s.table, err)
+	}
 	for _, f := range found {
 		sqlcommon.Warn(ctx, s.logger, "sqlstore: "+f.Problem, "hint", f.Fix)
 	}
 }
 
-// isCutOff reports whether err is from a node that has lost contact with its cluster.
-func isCutOff(err error) bool { return sqlcommon.MySQLNumber(err) == mysqlUnknownCommand }
-
-// disconnectCutOff rolls back on such a node, and ends the connection with its locks. The node would refuse
-// Begin's ROLLBACK, and once it has rejoined, the connection's next BEGIN would commit the claim.
-func (t *transaction) disconnectCutOff(ctx context.Context) error {
+// leaveIfCutOff rolls back on a node that has lost its cluster, and ends the connection with its locks. The
+// node would refuse Begin's ROLLBACK, and once it has rejoined, the connection's next BEGIN would commit the claim.
+func (a *attempt) leaveIfCutOff(ctx context.Context, t *transaction, workReturned bool) {
+	if !workReturned && a.store.dialect.name == MySQL.name { // it may have panicked at that node's error
+		t.isLost(ctx, a.store.dialect.ping)
+	}
+	if !t.cutOff {
+		return
+	}
 	_, err := send(ctx, t, func(ctx context.Context, tx Tx) (struct{}, error) {
 		return struct{}{}, execScript(ctx, tx, "SET wsrep_dirty_reads = ON", "ROLLBACK RELEASE")
 	})
 	if err != nil {
-		return fmt.Errorf("sqlstore: rolling back on a node without its cluster: %w", err)
+		sqlcommon.Warn(ctx, a.store.logger, "sqlstore: a transaction can't be rolled back on a node without its cluster", "error", err)
 	}
-	return nil
 }

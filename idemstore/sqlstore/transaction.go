@@ -20,6 +20,7 @@ type transaction struct {
 	timeout sqlcommon.Timeout
 	end     chan func() error // Begin waits for a function that returns or panics as the work did
 	hung    error             // of an abandoned call, which still has the connection
+	cutOff  bool              // a Galera node has refused a statement, since it has lost its cluster
 }
 
 // send runs statements of the store's own. It waits for them until the store's timeout, or until
@@ -32,6 +33,7 @@ func send[T any](ctx context.Context, t *transaction, statements func(context.Co
 	if errors.Is(err, sqlcommon.ErrAbandoned) {
 		t.hung = err
 	}
+	t.cutOff = t.cutOff || sqlcommon.MySQLNumber(err) == mysqlUnknownCommand
 	return value, err
 }
 
@@ -41,8 +43,10 @@ func (t *transaction) exec(ctx context.Context, text string, args ...any) error 
 	return err
 }
 
-// isLost reports whether the error of a ping says that the connection is lost.
-func (t *transaction) isLost(err error) bool {
+// isLost asks the connection, since the work's error may hide the driver's, or be about another
+// connection.
+func (t *transaction) isLost(ctx context.Context, ping string) bool {
+	err := t.exec(ctx, ping)
 	responded := err == nil || sqlerr.IsAborted(err) || sqlerr.IsConflict(err)
 	endedByUser := errors.Is(err, sql.ErrTxDone) || t.ctx.Err() != nil
 	return !responded && !endedByUser

@@ -63,7 +63,6 @@ func vitessDialect() Dialect {
 		won:            mysqlWon,
 		isMissingTable: mysql.isMissingTable,
 		probeTx:        func(context.Context, Tx) error { return errUnknownTx },
-		createTable:    (*Store).createQualified,
 		recordBatch:    (*Store).recordBatchOnVitess,
 	}
 }

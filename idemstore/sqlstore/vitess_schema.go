@@ -12,6 +12,7 @@ import (
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/errkind"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	"github.com/idem-go/idem/idemstore/internal/sqloutbox"
 )
 
 // vindexColumns has the column by which each table must be sharded. The leases are read on a named shard.
@@ -115,6 +116,9 @@ func (s *Store) checkVitessTable(ctx context.Context, pool *session, t probedTab
 		if !has(name) {
 			return nil, fmt.Errorf("%s lacks the column %s", t.name, name)
 		}
+	}
+	if t.name == messagesTable.name && !slices.ContainsFunc(columns, func(c sqlcommon.Column) bool { return c.Name == "outbox" && c.Indexed }) {
+		return nil, sqloutbox.ErrNoIndex
 	}
 	if t.name == claimsTable.name {
 		if !has("shard_key") {

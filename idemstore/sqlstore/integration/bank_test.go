@@ -122,7 +122,7 @@ func payAll(t *testing.T, replicas []payFunc, payments int) (attempts []string) 
 			if retries.Add(1); !idem.IsTransient(err) {
 				failures.Add(err.Error())
 			}
-			time.Sleep(rand.N(20 * time.Millisecond)) // a backoff
+			time.Sleep(rand.N(20 * time.Millisecond)) // a Receiver's backoff, without which copies that conflict would spin
 		}
 	}
 	var workers sync.WaitGroup

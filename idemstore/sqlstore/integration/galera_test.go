@@ -71,6 +71,8 @@ func TestGaleraSuites(t *testing.T) {
 func TestGaleraNodeLosesItsCluster(t *testing.T) {
 	nodes, current := openGalera(t)
 	db := nodes[2]
+	var database string
+	require.NoError(t, db.QueryRowContext(t.Context(), "SELECT DATABASE()").Scan(&database))
 	isolate := func(on int, want string) {
 		require.NoError(t, execScript(t.Context(), db, fmt.Sprintf("SET GLOBAL wsrep_provider_options = 'gmcast.isolate=%d'", on)))
 		require.Eventually(t, func() bool {
@@ -78,17 +80,37 @@ func TestGaleraNodeLosesItsCluster(t *testing.T) {
 			return db.QueryRowContext(t.Context(), "SHOW STATUS LIKE 'wsrep_ready'").Scan(&name, &ready) == nil && ready == want
 		}, 3*testkit.Patience, 100*time.Millisecond)
 	}
-	cutOff := sync.OnceFunc(func() { isolate(1, "OFF") })
-	pay := ways["Inbox"](t, New(db, MySQL).InTx(plain(db)), func(ctx context.Context, n int) error {
-		if cutOff(); credit(ctx, DB(ctx, db), n) != nil {
-			return errors.New("hidden")
-		}
-		return nil
-	})
-	err := pay(t.Context(), 0)
+	// The first payment's handler hides the error, and the others panic.
+	var begun, ended sync.WaitGroup
+	var replicas []payFunc
+	cutOff := make(chan struct{})
+	for n, way := range []string{"Inbox", "Inbox", "BatchInbox"} {
+		db := openDSN(t, strings.Fields(os.Getenv("IDEM_GALERA_DSNS"))[2]+database)
+		db.SetMaxOpenConns(1) // so that the next transaction gets the same connection
+		begun.Add(1)
+		wait := sync.OnceFunc(func() { begun.Done(); <-cutOff })
+		pay := ways[way](t, New(db, MySQL).InTx(plain(db)), func(ctx context.Context, n int) error {
+			switch wait(); {
+			case credit(ctx, DB(ctx, db), n) == nil:
+				return nil
+			case n == 0:
+				return errors.New("hidden")
+			}
+			panic("no error was expected")
+		})
+		replicas = append(replicas, pay)
+		ended.Go(func() {
+			defer func() { _ = recover() }()
+			err := pay(t.Context(), n)
+			assert.True(t, n > 0 && err != nil || idem.IsTransient(err), err)
+		})
+	}
+	begun.Wait()
+	isolate(1, "OFF")
+	close(cutOff)
+	ended.Wait()
 	isolate(0, "ON")
-	require.True(t, idem.IsTransient(err), err)
-	payAll(t, []payFunc{pay}, 20)
+	payAll(t, replicas, 20)
 	checkBooks(t, current, 20)
 }
 

@@ -338,3 +338,11 @@ func TestOutboxCommitWakesTheRelay(t *testing.T) {
 		awaitBacklog(t, outbox, 0, 0)
 	}
 }
+
+func TestOutboxMigratesWithoutPLpgSQL(t *testing.T) {
+	t.Parallel()
+	db, err := sql.Open("pgx", testkit.PostgresDatabase(t))
+	require.NoError(t, err)
+	require.NoError(t, execScript(t.Context(), closed(t, db), "DROP EXTENSION plpgsql"))
+	require.NoError(t, NewOutbox(db, PostgreSQL, "events").Migrate(t.Context()))
+}

@@ -119,4 +119,9 @@ func TestAnEventUnderAnInnerClaimFirstIsWarnedOf(t *testing.T) {
 	nest(store.InSQLTx(nil), calls)
 	nest(store.InTx(plain(db)), calls)
 	require.Len(t, log.Lines("under ClaimFirst", "ownclaim_test.go"), 2, log.String())
+
+	enqueue = func(ctx context.Context) ([]byte, error) { return nil, BeginFunc(ctx, db, nil, succeeds) }
+	before := len(log.Lines("under ClaimFirst"))
+	nest(store.InSQLTx(nil), calls)
+	require.Len(t, log.Lines("under ClaimFirst"), before+1, log.String())
 }

@@ -201,6 +201,8 @@ func TestVitessRefusesWhatItCannotKeepTogether(t *testing.T) {
 		}), cure)
 	}
 	assert.ErrorContains(t, k.with(t, "?", "?autocommit=0&").Migrate(ctx), "needs autocommit")
+	_, err = k.First(onAccount(ctx, 0), struct{ Tx }{k.db}, "bank", idem.ID("on a wrapped pool"))
+	assert.ErrorContains(t, err, "pass a *sql.Tx")
 
 	numbers := openKeyspace(t, "numbers")
 	refused(numbers, ctx, never, "sqlstore.OnShard", false)
@@ -269,6 +271,8 @@ func TestVitessChecksItsTables(t *testing.T) {
 
 	k.must("ALTER TABLE idem_claims DROP PRIMARY KEY, ADD PRIMARY KEY (id, shard_key)")
 	assert.ErrorContains(t, k.Migrate(ctx), "id is not the primary key")
+	k.must("ALTER TABLE idem_outbox DROP INDEX idem_outbox_lanes")
+	assert.ErrorContains(t, k.Outbox("events").Migrate(ctx), "lacks the index")
 	k.must("DROP TABLE idem_claims")
 	assert.Contains(t, diagnose(k.Store), "idem_claims doesn't exist")
 }
