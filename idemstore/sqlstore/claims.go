@@ -79,8 +79,11 @@ func (s *Store) lookup(ctx context.Context, tx Tx, id idemstore.ID) (*idemstore.
 	var token, fingerprint []byte
 	var done sql.NullBool
 	var left int64
-	text, args := s.sql.lookup.bind(ctx, values{"id": id[:]})
-	err := scanRow(ctx, tx, text, args, &token, &fingerprint, &done, &rec.Result, &left)
+	query := s.sql.lookup
+	if s.isVitess() {
+		query = s.vitessLookup(ctx, id)
+	}
+	err := scanRow(ctx, tx, query.text, query.args(values{"id": id[:]}), &token, &fingerprint, &done, &rec.Result, &left)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil, nil
 	}

@@ -37,7 +37,6 @@ type Dialect struct {
 	afterBegin string // follows that, in the claim of InTx
 	finish     string // writes the result of a claim that this transaction has written
 	verify     string // selects that claim
-	lookup     string // selects a claim that hasn't expired; empty: the common statement does
 	columns    string // describes each sqlcommon.Column of the table
 	firstBatch string // is run by recordBatch
 

@@ -32,7 +32,7 @@ func (s *Store) compileAll() statements {
 		complete:   s.compile(d.insert + replace(expired+" OR "+same)),
 		release:    s.compile("DELETE FROM CLAIMS WHERE id = @id AND token = @token AND NOT done" + onShard),
 		forget:     s.compile("DELETE FROM CLAIMS WHERE id = @id AND expires_at > NOW" + onShard),
-		lookup:     s.compile(cmp.Or(d.lookup, "SELECT token, fingerprint, done, result, REST FROM CLAIMS WHERE id = @id AND expires_at > NOW")),
+		lookup:     s.compile("SELECT token, fingerprint, done, result, REST FROM CLAIMS WHERE id = @id AND expires_at > NOW"),
 		columns:    s.compile(d.columns),
 		begin:      s.compile(cmp.Or(d.insertInTx, d.claim) + replace(expired) + d.afterBegin),
 		finish:     s.compile(d.finish),

@@ -49,9 +49,6 @@ func vitessDialect() Dialect {
 		// The NULL refuses another mode without a round trip.
 		insertInTx: insert + `(@id, @token, @fingerprint, IF(@@transaction_mode = 'SINGLE', @done, NULL), @result, UNTIL{, @shard_key})`,
 		replace:    replace,
-		// The NULL is for errDirtyReads. Without a key, the order picks the same one of several shards' claims each time.
-		lookup: `SELECT token, fingerprint, IF(@@transaction_isolation = '` + readUncommitted + `', NULL, done), result, REST
-			FROM CLAIMS WHERE id = @id AND expires_at > NOW` + onShard + ` ORDER BY token`,
 		finish:     mysql.finish + onShard,
 		verify:     `SELECT 1 FROM CLAIMS WHERE id = @id AND token = @token` + onShard + ` FOR UPDATE`,
 		firstBatch: insert + `ROWS` + replace,
@@ -79,6 +76,19 @@ func requireSingleMode(ctx context.Context, tx Tx) error {
 		return err
 	}
 	return fmt.Errorf("transaction_mode is %s: %w", mode, errMode)
+}
+
+// vitessLookup has no arguments, so that it isn't prepared. vtgate would prepare it on a random shard, and
+// would give all sessions a plan that needs the isolation level of the first.
+//
+// done is NULL for errDirtyReads. Without a key, the order picks the same of several shards' claims each time.
+func (s *Store) vitessLookup(ctx context.Context, id idemstore.ID) statement {
+	where := isAmong([]idemstore.ID{id})
+	if key := shardOf(ctx); key != nil {
+		where += fmt.Sprintf(" AND shard_key = UNHEX('%x')", *key)
+	}
+	return s.compile(`SELECT token, fingerprint, IF(@@transaction_isolation = '` + readUncommitted + `', NULL, done), result, REST
+		FROM CLAIMS WHERE ` + where + ` AND expires_at > NOW ORDER BY token`)
 }
 
 // recordBatchOnVitess is recordBatchOnMySQL with the IDs in the text.

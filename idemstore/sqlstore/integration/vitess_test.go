@@ -316,9 +316,11 @@ func TestVitessReadsNothingUncommitted(t *testing.T) {
 		require.NoError(t, BeginFunc(ctx, other.db, &sql.TxOptions{Isolation: sql.LevelReadUncommitted}, succeeds))
 	}
 	_, err := k.Run(ctx, claimOf("k"), long, func(context.Context) ([]byte, error) {
-		leakLevel()
-		_, _, err := other.Lookup(ctx, claimOf("k").ID)
-		assert.ErrorContains(t, err, "READ UNCOMMITTED")
+		for range 5 { // vtgate would cache the plan of a prepared look-up, which other sessions can't use
+			leakLevel()
+			_, _, err := other.Lookup(ctx, claimOf("k").ID)
+			assert.ErrorContains(t, err, "READ UNCOMMITTED")
+		}
 		_, found, err := other.Lookup(ctx, claimOf("k").ID)
 		assert.False(t, found)
 		return nil, err
@@ -329,4 +331,19 @@ func TestVitessReadsNothingUncommitted(t *testing.T) {
 	require.ErrorContains(t, err, "READ UNCOMMITTED")
 	_, err = other.Outbox("events").Stats(ctx)
 	require.NoError(t, err)
+}
+
+// A miss would be hidden by the search on all shards.
+func TestVitessLooksUpOnTheShardOfTheKey(t *testing.T) {
+	for _, name := range []string{"four", "numbers"} {
+		k := openKeyspace(t, name)
+		for account := range accounts {
+			ctx, c := onAccount(t.Context(), account), claimOf(strconv.Itoa(account))
+			_, err := k.Run(ctx, c, long, func(ctx context.Context) ([]byte, error) { return nil, k.credit(ctx, 3*account) })
+			require.NoError(t, err)
+			rec, err := testhook.Lookup(ctx, k.Store, k.db, c.ID)
+			require.NoError(t, err)
+			require.NotNil(t, rec, "%s, account %d", name, account)
+		}
+	}
 }
