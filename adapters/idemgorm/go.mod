@@ -4,7 +4,7 @@ go 1.24.0
 
 require (
 	github.com/idem-go/idem v0.0.0-20261229001442-2ac36a072db0
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229011247-0d621662f592
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229012631-d440230cc249
 	gorm.io/gorm v1.31.2
 )
 

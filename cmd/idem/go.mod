@@ -16,7 +16,7 @@ require (
 	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261229001444-d376f511221c
 	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261229001444-d376f511221c
 	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261229001444-d376f511221c
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229011247-0d621662f592
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229012631-d440230cc249
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/mattn/go-isatty v0.0.24
 	github.com/nats-io/nats.go v1.55.0
