@@ -21,11 +21,15 @@ func inBackground(t *testing.T, call func(context.Context) error) (returned <-ch
 	return result, cancel
 }
 
+// processList is the table of the server's sessions. On MySQL 9, a query of the one in information_schema
+// can fail while any session runs a statement with binary text. MariaDB has only that one.
+const processList = "/*!80022 performance_schema.processlist */ /*M! information_schema.processlist */"
+
 // awaitWaiting waits until a session is blocked, or none is. On PostgreSQL the blocker has locked payments.
 func (s *Subject) awaitWaiting(t *testing.T, waiting bool) {
 	blocked := "pg_locks WHERE NOT granted AND pg_blocking_pids(pid) && ARRAY(SELECT pid FROM pg_locks WHERE relation = 'payments'::regclass)"
 	if s.Dialect == "MySQL" {
-		blocked = "information_schema.processlist WHERE db = DATABASE() AND state LIKE '%metadata lock' AND info NOT LIKE 'ALTER%'"
+		blocked = processList + " WHERE db = DATABASE() AND state LIKE '%metadata lock' AND info NOT LIKE 'ALTER%'"
 	}
 	testkit.Eventually(t, fmt.Sprint("Migrate is waiting: ", waiting), func() bool { return s.Count(blocked) > 0 == waiting })
 }
@@ -121,7 +125,7 @@ func (s *Subject) checkMigrateNamesTheLock(t *testing.T) {
 		release := s.hold(t, "DELETE FROM idem_outbox")
 		altered, _ := inBackground(t, func(ctx context.Context) error { return s.Exec(ctx, "ALTER TABLE idem_outbox ADD note int") })
 		testkit.Eventually(t, "ALTER waits", func() bool {
-			return s.Count("information_schema.processlist WHERE db = DATABASE() AND state LIKE '%metadata lock'") > 0
+			return s.Count(processList+" WHERE db = DATABASE() AND state LIKE '%metadata lock'") > 0
 		})
 		check(outbox, release)
 		wantError(t, <-altered, nil)

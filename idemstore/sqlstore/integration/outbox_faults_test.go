@@ -124,6 +124,10 @@ func TestOutboxLockedRowDelaysOnlyItsKey(t *testing.T) {
 	})
 }
 
+// processList is the table of the server's sessions. On MySQL 9, a query of the one in information_schema
+// can fail while any session runs a statement with binary text. MariaDB has only that one.
+const processList = "/*!80022 performance_schema.processlist */ /*M! information_schema.processlist */"
+
 // SKIP LOCKED doesn't help against the lock on a gap of an index.
 func TestOutboxKeepsItsLeaseWhileAWriteWaitsOnMySQL(t *testing.T) {
 	t.Parallel()
@@ -141,7 +145,7 @@ func TestOutboxKeepsItsLeaseWhileAWriteWaitsOnMySQL(t *testing.T) {
 	failed := make(chan error, 1)
 	go func() { failed <- outbox.Fail(ctx, "holder", []idemoutbox.Failure{{Seq: 1, Attempts: 1}}) }()
 	testkit.Eventually(t, "the write waits", func() bool {
-		return db.QueryRowContext(ctx, "SELECT 1 FROM information_schema.processlist WHERE db = DATABASE() AND info LIKE 'UPDATE%'").Scan(new(int)) == nil
+		return db.QueryRowContext(ctx, "SELECT 1 FROM "+processList+" WHERE db = DATABASE() AND info LIKE 'UPDATE%'").Scan(new(int)) == nil
 	})
 	held, err := outbox.Acquire(ctx, "holder", time.Hour)
 	require.NoError(t, err)

@@ -26,7 +26,7 @@ func TestSoak(t *testing.T) {
 	require.NoError(t, err)
 	for name, victims := range map[string]string{
 		"PostgreSQL": "SELECT pid FROM pg_stat_activity WHERE application_name = current_schema() AND pid <> pg_backend_pid()",
-		"MariaDB":    "SELECT id FROM information_schema.processlist WHERE db = DATABASE() AND id <> CONNECTION_ID()",
+		"MariaDB":    "SELECT id FROM " + processList + " WHERE db = DATABASE() AND id <> CONNECTION_ID()",
 	} {
 		for _, d := range databases {
 			if d.name == name {
