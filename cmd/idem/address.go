@@ -24,7 +24,8 @@ const urlsHelp = `The service's own URL or DSN works, with the parameters of its
 Stores, for --store or IDEM_STORE:
 
   postgres://USER:PASSWORD@HOST:5432/DATABASE   or host=HOST dbname=DATABASE; also PGPASSWORD and ~/.pgpass
-  mysql://USER:PASSWORD@HOST:3306/DATABASE      or USER:PASSWORD@tcp(HOST)/DATABASE, or @unix(SOCKET)
+  mysql://USER:PASSWORD@HOST:3306/DATABASE      or USER:PASSWORD@tcp(HOST)/DATABASE, or @unix(SOCKET);
+                                                mariadb:// is the same as mysql://
   vitess://USER:PASSWORD@HOST:3306/KEYSPACE     with ?transaction_mode=%27single%27, or vitess:// and the DSN;
                                                 KEYSPACE:SHARD only for a sharded outbox
   sqlite:PATH
@@ -88,7 +89,9 @@ var (
 	hostPattern   = regexp.MustCompile(`^(?:[\w.-]+|%2[Ff][\w.%-]+|\[[0-9A-Fa-f:.]+\])(?::(\d{1,5}))?$`)
 	paramPattern  = regexp.MustCompile(`^[\w.-]+=`)
 	postgresDSN   = regexp.MustCompile(`(?s)^(\w+\s*=.*\s)?(host|service)\s*=`)
-	mysqlDSN      = regexp.MustCompile(`(?s)^(?:(mysql|vitess)://)?((?:.*@)?(?:tcp|unix)\([^)]+\)/.*)`)
+	mysqlScheme   = regexp.MustCompile(`^(?i:mysql|mariadb|(vitess))://`)
+	mysqlDSN      = regexp.MustCompile(`(?s)^(.*@)?(tcp|unix)\([^)]+\)/`)
+	mysqlShortDSN = regexp.MustCompile(`(?s)^(.*@)?\([^)@/]+\)/`) // the driver takes it for tcp
 	natsList      = regexp.MustCompile(`,\s*((?:nats|tls|wss?)://)`)
 	tlsParam      = regexp.MustCompile(`(?i)^[\w-]*(ssl|tls)[\w-]*$`)
 )
@@ -107,8 +110,13 @@ func parseAddress(text string) (*address, error) {
 	if postgresDSN.MatchString(text) {
 		return &address{scheme: "postgres", dsn: text}, nil
 	}
-	if match := mysqlDSN.FindStringSubmatch(text); match != nil {
-		return &address{scheme: cmp.Or(match[1], "mysql"), dsn: match[2]}, nil
+	scheme, dsn := "mysql", text
+	if match := mysqlScheme.FindStringSubmatch(text); match != nil {
+		scheme, dsn = strings.ToLower(cmp.Or(match[1], scheme)), text[len(match[0]):]
+		text = scheme + "://" + dsn
+	}
+	if mysqlDSN.MatchString(dsn) || mysqlShortDSN.MatchString(dsn) && !strings.Contains(dsn, "://") {
+		return &address{scheme: scheme, dsn: dsn}, nil
 	}
 	list := strings.Split(natsList.ReplaceAllString(text, "\x00$1"), "\x00")
 	addr, err := parseURL(list[0])

@@ -24,6 +24,17 @@ func TestParseAddress(t *testing.T) {
 		"amqp://u:p@s:s@h/%2F":  {scheme: "amqp", user: "u", password: "p@s:s", hosts: []string{"h"}, path: "/", params: url.Values{}},
 		"host=h password='a b'": {scheme: "postgres", dsn: "host=h password='a b'"},
 		"mysql://u:p@tcp(h)/db": {scheme: "mysql", dsn: "u:p@tcp(h)/db"},
+
+		"mariadb://u:p@tcp(h)/db": {scheme: "mysql", dsn: "u:p@tcp(h)/db"},
+		"MySQL://u:p@unix(/s)/db": {scheme: "mysql", dsn: "u:p@unix(/s)/db"},
+		"Vitess://u@tcp(h)/db:-8": {scheme: "vitess", dsn: "u@tcp(h)/db:-8"},
+		"u:p/@@([::1]:3306)/db":   {scheme: "mysql", dsn: "u:p/@@([::1]:3306)/db"},
+		"vitess://u@(h:3306)/db":  {scheme: "vitess", dsn: "u@(h:3306)/db"},
+		"MariaDB://u@h/db":        {scheme: "mysql", user: "u", hosts: []string{"h"}, path: "db", params: url.Values{}},
+		"mariadb:p@tcp(h)/db":     {scheme: "mysql", dsn: "mariadb:p@tcp(h)/db"},
+		"bob://p@tcp(h)/db":       {scheme: "mysql", dsn: "bob://p@tcp(h)/db"}, // the password begins with two slashes
+		"mysql://u:@(@h/db?a=)/":  {scheme: "mysql", user: "u", password: "@(", hosts: []string{"h"}, path: "db", params: url.Values{"a": {")/"}}},
+
 		"kafka://u:a%2F+@a:1,[::1]:2,[::2]?sasl=plain&x=a+%26": {
 			scheme: "kafka", user: "u", password: "a/+", hosts: []string{"a:1", "[::1]:2", "[::2]"},
 			params: url.Values{"sasl": {"plain"}, "x": {"a+&"}},
@@ -47,6 +58,7 @@ var malformed = []string{
 	"postgres://h/db?password=a@hunter2", "postgres://h/db?password=a&hunter2", "postgres://h/%zz", "redis://h?tls=true&tls=false",
 	"u:hunter2@/db", "dbname=db password=hunter2", "amqp://u:hunter2@[abc]", "redis://a,nats://hunter2@b", "nats://a?tls=true,nats://b?tls=false",
 	"sqs://eu-west-1?endpoint=", "postgres://h/db?host=", "sqlite:shop.db?_pragma=busy_timeout(5000)",
+	"postgres://u:hunter2@(h)/db", "u:hunter2@()/db",
 }
 
 // FuzzParseAddress checks that an accepted URL names its server, and that its password is hidden.
@@ -97,6 +109,7 @@ func TestTheURLOfTheServiceWorks(t *testing.T) {
 		fmt.Sprintf("postgres://%s@/%s?host=%s&port=%d&search_path=%s&pool_max_conns=4&binary_parameters=yes\r",
 			url.UserPassword(pg.User, pg.Password), pg.Database, pg.Host, pg.Port, postgres.schema),
 		my.FormatDSN(), maria.url + "?tls=preferred&charset=utf8mb4,utf8 ",
+		"mariadb://" + my.FormatDSN(), strings.Replace(my.FormatDSN(), "tcp(", "(", 1),
 		"redis://" + redisAddr + "/1?dial_timeout=3s", "unix://" + socket + "?db=1",
 	} {
 		shell{}.run(t, 0, "claims", "unfinished", "--store", store)

@@ -106,7 +106,8 @@ func TestAPasswordInTheFormOfAnotherToolIsHidden(t *testing.T) {
 	t.Parallel()
 	for _, arg := range []string{
 		"host=db password='my hunter2'", `host=db password = 'it\'s hunter2'`, "host=db password = hunter2", "host=db password=a&hunter2",
-		"postgres://db/shop?password=my hunter2", "root:hunter2@/shop", "redis://hunter2@db", "tls://hunter2@db", "-phunter2",
+		"postgres://db/shop?password=my hunter2", "root:hunter2@/shop", "root:hunter2@(db)/shop", "redis://hunter2@db", "tls://hunter2@db",
+		"-phunter2",
 	} {
 		assert.NotContains(t, shell{}.run(t, exitUsage, "doctor", arg).stderr, "hunter")
 	}

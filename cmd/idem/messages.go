@@ -45,7 +45,7 @@ func (m *messages) Write(line []byte) (int, error) {
 var secretPatterns = []*regexp.Regexp{
 	regexp.MustCompile(`(?s)://[^:]*(:)(.+)(@)`),
 	regexp.MustCompile(`(?s)(?:nats|tls|wss?|rediss?)(://)([^:]+)(@)`), // a token, or a password as redis-cli takes it
-	regexp.MustCompile(`(?s)(:)(.+)(@(?:tcp\(|unix\(|/))`),
+	regexp.MustCompile(`(?s)(:)(.+)(@(?:tcp\(|unix\(|\(|/))`),
 	regexp.MustCompile(`(?i)[?&]\w*(password=)([^&]+)()`),
 	regexp.MustCompile(`(?is)(password\s*=\s*)('(?:\\.|[^'\\])*'?|\S+)()`),
 	regexp.MustCompile(`(?s)^(-p)(.+)()`), // as mysql takes it
