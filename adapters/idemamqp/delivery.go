@@ -136,10 +136,10 @@ func (d *Delivery) BrokerDeadLetters() (enabled, onNextRequeue bool) {
 	return true, d.session.limit.isReached(d.redeliveries)
 }
 
-// BeginRun is for the Receiver. It returns true, unless Run has handed the queue over.
+// BeginRun is for the Receiver. It always returns true.
 func (d *Delivery) BeginRun() bool {
-	if d.mayHandOver() && !d.session.consumer.running.begin(d, d.bestID()) {
-		return false
+	if d.mayHandOver() {
+		d.session.consumer.running.begin(d, d.bestID())
 	}
 	d.hasRun.Store(true)
 	return true

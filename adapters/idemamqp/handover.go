@@ -42,7 +42,7 @@ func (s *session) handOver() {
 		s.end(err)
 		return
 	}
-	runningIDs := s.consumer.running.stop()
+	runningIDs := s.consumer.running.snapshot()
 	for {
 		var d *Delivery
 		select {

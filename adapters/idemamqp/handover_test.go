@@ -107,6 +107,31 @@ func TestAHandoverKeepsTheCopiesOfRunningMessages(t *testing.T) {
 	}
 }
 
+func TestAHandoverLetsAHandlerPassItsMessageToAnotherReceiver(t *testing.T) {
+	t.Parallel()
+	q, inner := newDeclaredQueue(t), newBooks(t, succeed)
+	held, release := context.WithCancel(t.Context())
+	defer release()
+	outer := newBooks(t, func(d *Delivery, _ int) error {
+		<-held.Done()
+		return inner.Receive(t.Context(), d)
+	})
+	outer.Drain = time.Hour
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	wait := testkit.Start(t, func(context.Context) error { return Run(ctx, dial, q.name, outer.Receiver, 2, WithDeclare()) })
+	q.publish("a", "b")
+	testkit.Eventually(q, "two runs", outer.has(outer.runs, 2))
+	q.publish("prefetched")
+	q.holds(q.name, 0)
+	stop()
+	q.take(q.name, 1) // so the handover is under way
+	release()
+	require.NoError(t, wait())
+	assert.Equal(t, map[string]int{"a": 1, "b": 1}, inner.handled)
+	q.empty()
+}
+
 func TestReplicasThatStopTogetherCountNoDeliveryOfANewMessage(t *testing.T) {
 	t.Parallel()
 	q := newDeclaredQueue(t)
@@ -146,7 +171,6 @@ func TestAHandoverCancelsEveryConsumerAndStopsWatchingTheLeader(t *testing.T) {
 	testkit.Receive(t, "the cancel", c.session.msgs)
 	q.publish("later")
 	assert.False(t, q.take(q.name, 1)[0].Redelivered)
-	testkit.Eventually(q, "no more runs", func() bool { return !(&Delivery{session: c.session}).BeginRun() })
 	watched := make(chan struct{})
 	noConsumers := func(*amqp.Connection, string) (amqp.Queue, error) { return amqp.Queue{}, nil }
 	go func() { c.session.watchLeader(time.Millisecond, noConsumers); close(watched) }()

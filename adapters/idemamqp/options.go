@@ -97,7 +97,8 @@ func WithBinding(exchange, key string) Option {
 //
 // Run keeps its copies of a running message until it returns. A copy that is still in the queue at the
 // cancel, or is published later, can run on another replica beside the original, unless the replicas
-// share a guard or an inbox. The handover reads the id of each prefetched message, so keep that quick.
+// share a guard or an inbox. So can the copy of a message whose run begins at the moment of the stop.
+// The handover reads the id of each prefetched message, so keep that quick.
 func WithHandover() Option { return func(c *config) { c.handover = true } }
 
 // WithDeadLetterQueue makes Reject publish the message to a queue, with the headers idem-origin
