@@ -158,7 +158,7 @@ func (in *inbox) receive(ctx context.Context, d idem.Delivery, fingerprint Finge
 		in.retries.forget(d, claim.ID)
 	}
 	switch {
-	case duplicate != nil:
+	case err == nil && duplicate != nil:
 		if attrs := in.fingerprints.firstOtherVersion(duplicate.Fingerprint, fingerprint); attrs != nil {
 			in.log(ctx, slog.LevelWarn, id, "a known id has a fingerprint of another version, so it is skipped without a comparison", attrs...)
 		}

@@ -33,6 +33,26 @@ func (r failsAfterWork) Run(ctx context.Context, _ idemstore.Claim, _ time.Durat
 	return nil, errors.Join(r.err, err)
 }
 
+// failsWithARecord is a Runner that returns a record beside its error.
+type failsWithARecord struct{}
+
+func (failsWithARecord) Run(context.Context, idemstore.Claim, time.Duration, func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
+	return &idemstore.Record{Done: true, Result: []byte("7")}, idemstore.ErrUnavailable
+}
+
+func TestARecordBesideAnErrorIsNoDuplicate(t *testing.T) {
+	err := idemstore.Inbox(failsWithARecord{}, "billing", handlesNothing)(t.Context(), &inboxtest.Delivery{ID: "a"})
+	assert.ErrorIs(t, err, idemstore.ErrUnavailable, "Inbox")
+	assert.True(t, idem.IsTransient(err), "Inbox")
+
+	_, err = idemstore.Do(t.Context(), failsWithARecord{}, "billing", idem.IDAt("a", "orders"), func(context.Context) error { return nil })
+	assert.ErrorIs(t, err, idemstore.ErrUnavailable, "Do")
+
+	result, _, err := onceReturning(failsWithARecord{}, refundClaim, 1)
+	assert.ErrorIs(t, err, idemstore.ErrUnavailable, "Once")
+	assert.Zero(t, result, "Once")
+}
+
 func TestInboxLogsAMissingIDOnce(t *testing.T) {
 	var logs testkit.Log
 	handle := idemstore.Inbox(&idemstore.ClaimFirst{Store: idemstore.NewMemory()}, "billing", handlesNothing, inboxLogTo(&logs))

@@ -72,7 +72,7 @@ func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration
 		return stored, nil
 	})
 	switch {
-	case rec != nil:
+	case err == nil && rec != nil:
 		if attrs := onceFingerprints.firstOtherVersion(rec.Fingerprint, c.Fingerprint); attrs != nil {
 			logging.Log(ctx, nil, slog.LevelWarn, "idemstore: a known ID of Once has a fingerprint of another version, so it is replayed without a comparison", attrs...)
 		}

@@ -91,6 +91,8 @@ type Runner interface {
 	//	ErrUnavailable  it was lost before the commit, and nothing is kept: try again
 	//	other errors    nothing is kept
 	//
+	// A record counts only without an error. Callers ignore one that is returned beside an error.
+	//
 	// If ctx ends before work has begun, work doesn't run, and the error is that of ctx.
 	// Work that succeeds is kept, even if ctx has ended meanwhile. Its result must not be
 	// changed after that.
