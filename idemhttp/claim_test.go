@@ -211,3 +211,16 @@ func TestPathValuesReachTheEndpoint(t *testing.T) {
 	mux.Handle("POST /things/{id}", s.handler)
 	assert.Equal(t, ran(200, "7"), send(mux, request("/things/7")))
 }
+
+func TestAPlaceholderAsKeyWorksWithOneWarningForEachEndpoint(t *testing.T) {
+	for _, placeholder := range []string{"undefined", "null", `"null"`, "00000000-0000-0000-0000-000000000000"} {
+		s := serve(t, nil)
+		s.post(key("nullable"))
+		assert.Empty(t, s.logs.String())
+		assert.Equal(t, ran(201, "run 2"), s.post(key(placeholder)))
+		assert.Equal(t, replay(201, "run 2"), s.post(key(placeholder)))
+		assert.Len(t, s.logs.Lines("level=WARN", "a key stands for a missing value"), 1, placeholder)
+		s.post(key("undefined"), user("bob"))
+		assert.Len(t, s.logs.Lines("level=WARN"), 1, placeholder)
+	}
+}

@@ -57,7 +57,7 @@
 // with these differences:
 //
 //   - Keys without quotes are accepted, since most clients send those. abc, "abc" and "abc";v=1 are
-//     one key.
+//     one key. The keys undefined, null and the nil UUID work like others, with one warning.
 //   - A concurrent duplicate waits before it gets 409, unless [Policy.Wait] is negative.
 //   - Error responses are replayed only under ClaimFirst with KeepFailed.
 package idemhttp

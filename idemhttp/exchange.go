@@ -37,6 +37,10 @@ func (x *exchange) readRequest() (err error) {
 	if err != nil {
 		return err
 	}
+	if isPlaceholder(x.key) { // not refused: its first request is a real one
+		x.warnOnce("a key stands for a missing value, so different requests may get one response or 422; "+
+			"have the client make a new key for each request", "key", x.key)
+	}
 	x.body, err = readBody(x.w, x.r, x.policy.MaxBody)
 	if err != nil {
 		return err
@@ -126,7 +130,11 @@ func (x *exchange) pollUntil(ctx context.Context, deadline time.Time) (*idemstor
 }
 
 func (x *exchange) run(ctx context.Context) (*idemstore.Record, error) {
-	return x.runner.Run(ctx, x.claim, x.policy.Keep, x.work)
+	rec, err := x.runner.Run(ctx, x.claim, x.policy.Keep, x.work)
+	if err != nil {
+		return nil, err // a record counts only without an error
+	}
+	return rec, nil
 }
 
 // isInside reports whether ctx belongs to the work of this very claim: the endpoint has

@@ -189,3 +189,26 @@ func TestAnOutageDoesNotFloodTheLog(t *testing.T) {
 		assert.Len(t, s.logs.Lines("reason=outcome-unknown", "count=1"), 1, "the flood hides no other reason")
 	})
 }
+
+func TestARecordBesideAnErrorIsNoDuplicate(t *testing.T) {
+	for name, c := range map[string]struct {
+		works bool
+		err   error
+		want  answer
+	}{
+		"before the work": {false, idemstore.ErrUnavailable, refused(503, "store-down")},
+		"a mismatch":      {false, idemstore.ErrMismatch, refused(422, "key-reused")},
+		"in the commit":   {true, idemstore.ErrUnknown, refused(503, "outcome-unknown")},
+		"after the work":  {true, idemstore.ErrLost, ran(201, "run 1")},
+	} {
+		s := serve(t, nil, func(s *service) {
+			s.runner = runnerFunc(func(work func() ([]byte, error)) (*idemstore.Record, error) {
+				if c.works {
+					_, _ = work()
+				}
+				return &idemstore.Record{Done: true}, c.err
+			})
+		})
+		assert.Equal(t, c.want, s.post(), name)
+	}
+}
