@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptest"
+	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"connectrpc.com/connect"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -25,6 +28,7 @@ import (
 type fixture struct {
 	*testing.T
 	pool   *pgxpool.Pool
+	runner idemstore.Runner
 	client refundpb.RefundServiceClient
 }
 
@@ -45,7 +49,7 @@ func newFixture(t *testing.T) fixture {
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	t.Cleanup(transport.CloseIdleConnections)
 	client := refundpb.NewRefundServiceClient(&http.Client{Transport: transport}, "http://"+listener.Addr().String(), connect.WithGRPC())
-	return fixture{T: t, pool: pool, client: client}
+	return fixture{T: t, pool: pool, runner: s.runner, client: client}
 }
 
 func (f fixture) refund(caller, requestID string, cents int64) (refundID int64, err error) {
@@ -130,6 +134,35 @@ func TestAConcurrentRetryIsAborted(t *testing.T) {
 	require.Equal(t, connect.CodeAborted, connect.CodeOf(<-results))
 	require.NoError(t, blocker.Rollback(t.Context()))
 	require.NoError(t, <-results)
+	f.requireRefunds(1)
+}
+
+// givingUp is a Runner whose client gives up as the work begins.
+type givingUp struct {
+	idemstore.Runner
+	giveUp func()
+}
+
+func (r givingUp) Run(ctx context.Context, c idemstore.Claim, keep time.Duration, work func(context.Context) ([]byte, error)) (*idemstore.Record, error) {
+	return r.Runner.Run(ctx, c, keep, func(ctx context.Context) ([]byte, error) {
+		r.giveUp()
+		return work(ctx)
+	})
+}
+
+func TestTheWorkOutlastsItsClient(t *testing.T) {
+	f := newFixture(t)
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	_, handler := refundpb.NewRefundServiceHandler(&service{pool: f.pool, runner: givingUp{f.runner, giveUp}})
+	request := httptest.NewRequestWithContext(ctx, http.MethodPost, refundpb.RefundServiceRefundProcedure,
+		strings.NewReader(`{"requestId":"r1","paymentId":"p1","cents":500}`))
+	request.Header.Set("Content-Type", "application/json")
+	request.Header.Set("X-Caller", "shop")
+	handler.ServeHTTP(httptest.NewRecorder(), request)
+	f.requireRefunds(1)
+
+	require.Equal(t, int64(1), f.mustRefund("shop", "r1"))
 	f.requireRefunds(1)
 }
 

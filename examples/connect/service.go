@@ -45,7 +45,8 @@ func (s *service) Refund(ctx context.Context, req *refundpb.RefundRequest) (*ref
 		// The fields, not the encoded request: protobuf doesn't always encode a message the same way.
 		Fingerprint: idemstore.NewFingerprint(1, []byte(req.GetPaymentId()), strconv.AppendInt(nil, req.GetCents(), 10)),
 	}
-	ctx, cancel := context.WithTimeout(ctx, refundTimeout)
+	// The work outlasts a client that gives up, so that its retry finds the result.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), refundTimeout)
 	defer cancel()
 
 	// Once would store a message as JSON, which loses oneofs and breaks when a field is renamed.
