@@ -34,9 +34,13 @@ const (
 // given to [AfterCommit] meanwhile. opts.ReadOnly is ignored there. In these cases the work fails and
 // nothing commits, even if it ignores the error:
 //
-//   - The rollback fails, as it does on MySQL after a deadlock.
+//   - The savepoint or its rollback fails, as it does on MySQL after a deadlock.
 //   - opts has a stricter isolation level than InSQLTx was given, or by default than read committed.
 //   - Another goroutine calls it meanwhile, or the call outlasts the work.
+//
+// No other goroutine may use the transaction during the call: a rollback would undo that goroutine's
+// writes too, and nothing would notice. On SQLite, and on MySQL under InTx, fn must stop at its first
+// error, since its later statements could commit alone.
 func BeginFunc(ctx context.Context, db *sql.DB, opts *sql.TxOptions, fn func(*sql.Tx) error) error {
 	if scope := openScope(ctx, db); scope != nil {
 		return scope.inSavepoint(ctx, opts, fn)
@@ -72,7 +76,7 @@ func (s *txScope) inSavepoint(ctx context.Context, opts *sql.TxOptions, fn func(
 	}
 	defer s.pop()
 	if err := sp.send(ctx, "SAVEPOINT"); err != nil {
-		return err
+		return s.failInNewTx(ctx, err)
 	}
 	released := false
 	defer func() {
@@ -95,7 +99,7 @@ func (sp savepoint) rollBack(ctx context.Context, cause error) error {
 		case errors.Is(err, sql.ErrTxDone) && (cause == nil || errors.Is(cause, sql.ErrTxDone)):
 			return sp.scope.fail(fmt.Errorf("%w; the function given to BeginFunc must not call Commit or Rollback", err))
 		case err != nil:
-			return sp.scope.fail(errors.Join(cause, err))
+			return sp.scope.failInNewTx(ctx, errors.Join(cause, err))
 		}
 	}
 	sp.scope.mu.Lock()
@@ -104,45 +108,52 @@ func (sp savepoint) rollBack(ctx context.Context, cause error) error {
 	return cause
 }
 
-// send doesn't end with ctx, which would cost the whole transaction.
 func (sp savepoint) send(ctx context.Context, verb string) error {
-	_, err := sqlcommon.Call(context.WithoutCancel(ctx), sp.scope.store.timeout, func(ctx context.Context) (sql.Result, error) {
-		return sp.scope.use().ExecContext(ctx, verb+" idem_func_"+strconv.Itoa(sp.depth))
-	})
-	if err != nil {
+	if err := sp.scope.send(ctx, verb+" idem_func_"+strconv.Itoa(sp.depth)); err != nil {
 		return fmt.Errorf("sqlstore: %s: %w", verb, err)
 	}
 	return nil
 }
 
+// send doesn't end with ctx, which would cost the whole transaction.
+func (s *txScope) send(ctx context.Context, texts ...string) error {
+	_, err := sqlcommon.Call(context.WithoutCancel(ctx), s.store.timeout, func(ctx context.Context) (struct{}, error) {
+		return struct{}{}, execScript(ctx, s.use(), texts...)
+	})
+	return err
+}
+
+// failInNewTx is fail for a savepoint's statement that has failed. MySQL may have ended the transaction, and
+// the work's later writes would then commit alone. So it begins a transaction for them, which is rolled back too.
+func (s *txScope) failInNewTx(ctx context.Context, cause error) error {
+	if s.store.dialect.isMySQL() {
+		if err := s.send(ctx, "ROLLBACK", "START TRANSACTION"); err != nil {
+			cause = fmt.Errorf("%w; then: %w", cause, err)
+		}
+	}
+	return s.fail(cause)
+}
+
 func (s *txScope) push() (savepoint, error) {
+	caller := goroutineNumber()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.failure == nil && (s.returned || s.savepoints > 0 && callsOnStack() <= s.savepoints) {
+	if s.failure == nil && (s.returned || s.savepoints > 0 && s.savepointsOwner != caller) {
 		s.failure = errBeside
 	}
-	if s.failure != nil { // MySQL may have ended the transaction, and fn would commit alone
+	if s.failure != nil {
 		return savepoint{}, s.failure
 	}
 	s.savepoints++
+	s.savepointsOwner = caller
 	return savepoint{scope: s, depth: s.savepoints, hooks: len(s.hooks)}, nil
 }
 
-// callsOnStack counts the calls of inSavepoint in this goroutine. Only the stack tells a nested call from one
-// beside the open savepoint, whose writes would be undone by the rollback of the other.
-func callsOnStack() (calls int) {
-	callers := make([]uintptr, 64)
-	for runtime.Callers(0, callers) == len(callers) {
-		callers = make([]uintptr, 2*len(callers))
-	}
-	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers)])
-	for more := true; more; {
-		var frame runtime.Frame
-		if frame, more = frames.Next(); strings.HasSuffix(frame.Function, "sqlstore.(*txScope).inSavepoint") {
-			calls++
-		}
-	}
-	return calls
+// goroutineNumber tells a nested call from one beside the open savepoint, whose rollback would undo the
+// writes of both. A stack trace begins with "goroutine 7 [running]".
+func goroutineNumber() string {
+	trace := make([]byte, 32)
+	return strings.Fields(string(trace[:runtime.Stack(trace, false)]))[1]
 }
 
 func (s *txScope) pop() {

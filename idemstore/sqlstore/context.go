@@ -84,13 +84,14 @@ type txScope struct {
 	used    atomic.Bool      // the work has asked for tx
 	setup   sqlcommon.SetupFault
 
-	mu         sync.Mutex // protects what follows
-	returned   bool       // the work has returned
-	committed  bool
-	checker    sqlrun.Checker // nil unless the work has used idemgorm
-	hooks      []func(context.Context)
-	savepoints int   // the open ones of BeginFunc
-	failure    error // keeps the run from committing
+	mu              sync.Mutex // protects what follows
+	returned        bool       // the work has returned
+	committed       bool
+	checker         sqlrun.Checker // nil unless the work has used idemgorm
+	hooks           []func(context.Context)
+	savepoints      int    // the open ones of BeginFunc
+	savepointsOwner string // the goroutine that has opened them
+	failure         error  // keeps the run from committing
 }
 
 func innermost(ctx context.Context) *txScope {

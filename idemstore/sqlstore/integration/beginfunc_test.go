@@ -20,7 +20,10 @@ import (
 // payThen pays in a BeginFunc, whose result is that of then.
 func (a *app) payThen(ctx context.Context, then func(*sql.Tx) error) error {
 	return BeginFunc(ctx, a.db, nil, func(tx *sql.Tx) error {
-		return cmp.Or(execScript(ctx, tx, "INSERT INTO payments VALUES ('x')"), then(tx))
+		if err := execScript(ctx, tx, "INSERT INTO payments VALUES ('x')"); err != nil {
+			return err
+		}
+		return then(tx)
 	})
 }
 
@@ -80,6 +83,21 @@ func TestBeginFuncKeepsTheRunFromCommitting(t *testing.T) {
 				defer begin(ctx)()
 				_ = a.payThen(ctx, succeeds)
 			},
+			"has run beside": func(ctx context.Context) { // inside a call on another database
+				defer begin(ctx)()
+				second := newApp(t, d)
+				_, _ = idemstore.Do(ctx, second.Runner, "billing", idem.ID("second"), func(ctx context.Context) error {
+					return second.payThen(ctx, func(*sql.Tx) error { return a.payThen(ctx, succeeds) })
+				})
+			},
+			"goroutines can't share": func(ctx context.Context) { // while the panic of an earlier call is recovered
+				defer func() {
+					_ = recover()
+					defer begin(ctx)()
+					_ = a.payThen(ctx, succeeds)
+				}()
+				_ = a.payThen(ctx, func(*sql.Tx) error { panic("bug") })
+			},
 			"must not call Commit or Rollback": func(ctx context.Context) { _ = a.payThen(ctx, (*sql.Tx).Rollback) },
 			"outlasted":                        func(ctx context.Context) { t.Cleanup(begin(ctx)) },
 			"ROLLBACK TO": func(ctx context.Context) {
@@ -113,6 +131,27 @@ func TestBeginFuncKeepsTheRunFromCommitting(t *testing.T) {
 		strict := &sql.TxOptions{Isolation: sql.LevelSerializable}
 		require.NoError(t, a.do(a.InSQLTx(strict), func(ctx context.Context) error { return BeginFunc(ctx, a.db, strict, succeeds) }))
 	})
+}
+
+// The handler takes the step for optional, and goes on after the database has rolled everything back.
+func TestBeginFuncThatLosesTheTransactionLetsNothingCommit(t *testing.T) {
+	t.Parallel()
+	a := newAppOn(t, database{name: "MariaDB"}.openLikeGalera(t), MySQL)
+	for _, runner := range []idemstore.Runner{a.InTx(plain(a.db)), a.InSQLTx(nil)} {
+		testkit.EachRollback(t, func(ctx context.Context, n int) {
+			before := a.payments()
+			_, err := idemstore.Do(ctx, runner, "billing", idem.ID(testkit.Name()), func(ctx context.Context) error {
+				_ = a.payThen(ctx, func(*sql.Tx) error { return a.payThen(ctx, succeeds) })
+				return execScript(ctx, DB(ctx, a.db), "INSERT INTO payments VALUES ('x')")
+			})
+			if err == nil {
+				require.Equal(t, before+3, a.payments(), "statement %d", n)
+				return
+			}
+			require.True(t, idem.IsTransient(err), "statement %d: %v", n, err)
+			require.Equal(t, before, a.payments(), "statement %d: %v", n, err)
+		})
+	}
 }
 
 func TestBeginFuncManyTimesInOneHandler(t *testing.T) {

@@ -67,6 +67,31 @@ func TestGaleraSuites(t *testing.T) {
 	}
 }
 
+// Another node commits a row of the handler's, which takes the step that fails for optional.
+func TestGaleraConflictAroundBeginFuncLetsNothingCommit(t *testing.T) {
+	nodes, current := openGalera(t)
+	a := newAppOn(t, nodes[1], MySQL)
+	const update = "UPDATE accounts SET cents = cents + 1 WHERE id = 0"
+	conflict := func(ctx context.Context) {
+		require.NoError(t, execScript(ctx, DB(ctx, a.db), update))
+		require.NoError(t, execScript(t.Context(), nodes[0], update))
+		require.NoError(t, execScript(t.Context(), a.db, "SET STATEMENT wsrep_sync_wait = 1 FOR SELECT 1 FROM accounts")) // until it is applied here
+	}
+	for name, step := range map[string]func(context.Context) error{
+		"before the call": func(ctx context.Context) error { conflict(ctx); return a.payThen(ctx, succeeds) },
+		"in the call": func(ctx context.Context) error {
+			return a.payThen(ctx, func(*sql.Tx) error { conflict(ctx); return nil })
+		},
+	} {
+		err := a.do(a.Runner, func(ctx context.Context) error {
+			require.Error(t, step(ctx), name)
+			return execScript(ctx, DB(ctx, a.db), "INSERT INTO payments VALUES ('x')")
+		})
+		assert.True(t, idem.IsTransient(err), "%s: %v", name, err)
+		assert.Zero(t, (&app{t: t, db: current}).payments(), name)
+	}
+}
+
 // The node refuses the ROLLBACK too, and the connection's next BEGIN would commit the claim.
 func TestGaleraNodeLosesItsCluster(t *testing.T) {
 	nodes, current := openGalera(t)
