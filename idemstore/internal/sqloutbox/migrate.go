@@ -122,9 +122,14 @@ func (t *Table) createOnPostgres(ctx context.Context, tables []string, contended
 	return t.execAll(ctx, append(statements, tables...))
 }
 
+const noSuchLanguage = "42704"
+
 // guardIndex puts the CREATE INDEX among statements into unlessIndexExists, if the role may use PL/pgSQL.
 func (t *Table) guardIndex(ctx context.Context, statements []string) error {
-	allowed, err := t.exists(ctx, "SELECT 1 FROM pg_language WHERE lanname = 'plpgsql' AND has_language_privilege(oid, 'USAGE')", nil)
+	allowed, err := t.exists(ctx, "SELECT 1 WHERE has_language_privilege('plpgsql', 'USAGE')", nil)
+	if sqlcommon.SQLState(err) == noSuchLanguage {
+		return nil
+	}
 	for i, statement := range statements {
 		if allowed && strings.Contains(statement, "CREATE INDEX") {
 			statements[i] = fmt.Sprintf(unlessIndexExists, statement)

@@ -346,3 +346,13 @@ func TestOutboxMigratesWithoutPLpgSQL(t *testing.T) {
 	require.NoError(t, execScript(t.Context(), closed(t, db), "DROP EXTENSION plpgsql"))
 	require.NoError(t, NewOutbox(db, PostgreSQL, "events").Migrate(t.Context()))
 }
+
+func TestOutboxMigratesWithoutReadingTheLanguages(t *testing.T) {
+	t.Parallel()
+	db, err := sql.Open("pgx", testkit.PostgresDatabase(t))
+	require.NoError(t, err)
+	closed(t, db).SetMaxOpenConns(1) // for the role
+	require.NoError(t, execScript(t.Context(), db,
+		"REVOKE SELECT ON pg_language FROM PUBLIC", "GRANT CREATE ON SCHEMA public TO pg_monitor", "SET ROLE pg_monitor"))
+	require.NoError(t, NewOutbox(db, PostgreSQL, "events").Migrate(t.Context()))
+}
