@@ -3,12 +3,14 @@ package sqlstore_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
@@ -43,6 +45,27 @@ func TestEnqueuer(t *testing.T) {
 		stats, err := outbox.Stats(t.Context())
 		require.NoError(t, err)
 		assert.EqualValues(t, 1, stats.Backlog)
+	})
+}
+
+func TestAMissingDefaultUsesAttemptsOnlyInTheHandlersTables(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, d database) {
+		a := newApp(t, d)
+		for _, statement := range strings.Split(strings.TrimSpace(d.dialect.OutboxSchema()), ";\n") {
+			a.must(strings.Replace(statement, "DEFAULT 0", "", 1))
+		}
+		a.must("CREATE TABLE bills (note varchar(20), cents int NOT NULL)")
+		err := a.do(a.InSQLTx(nil), func(ctx context.Context) error {
+			return a.Outbox("events").Enqueuer(a.db).Enqueue(ctx, idemoutbox.Message{Topic: "billed"})
+		})
+		assert.ErrorContains(t, err, "attempts")
+		assert.True(t, idem.IsTransient(err), err)
+		err = a.do(a.InSQLTx(nil), func(ctx context.Context) error {
+			return execScript(ctx, DB(ctx, a.db), "INSERT INTO bills (note) VALUES ('x')")
+		})
+		assert.ErrorContains(t, err, "cents")
+		assert.False(t, idem.IsTransient(err), err)
 	})
 }
 
