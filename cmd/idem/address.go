@@ -27,7 +27,7 @@ Stores, for --store or IDEM_STORE:
   mysql://USER:PASSWORD@HOST:3306/DATABASE      or USER:PASSWORD@tcp(HOST)/DATABASE, or @unix(SOCKET);
                                                 mariadb:// is the same as mysql://
   vitess://USER:PASSWORD@HOST:3306/KEYSPACE     with ?transaction_mode=%27single%27, or vitess:// and the DSN;
-                                                KEYSPACE:SHARD only for a sharded outbox
+                                                KEYSPACE:SHARD for a sharded outbox; "idem claims" ignores SHARD
   sqlite:PATH
   redis://USER:PASSWORD@HOST:6379/0             or unix://SOCKET; ?cluster=true; ?master_name=NAME for
                                                 sentinels, with sentinel_password=PASSWORD. With ?username
@@ -65,6 +65,7 @@ type address struct {
 	params         url.Values
 	dsn            string     // in place of the above, the text in a database driver's own format
 	others         []*address // the further URLs of a list of NATS servers
+	allShards      bool       // on Vitess, a shard in the database's name is ignored
 }
 
 func (a *address) isMySQL() bool { return a.scheme == "mysql" || a.scheme == "vitess" }

@@ -95,7 +95,7 @@ func (c *claimsCommand) runShow(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	return c.withStore(ctx, func(store claimStore) error {
+	return c.withStore(ctx, claimsSubject, func(store claimStore) error {
 		claims, err := lookUp(ctx, store, works)
 		return errors.Join(err, printRows(newPrinter(os.Stdout, c.json), claims))
 	})
@@ -157,7 +157,7 @@ func (c *claimsCommand) change(ctx context.Context, args []string, how claimChan
 	if err != nil {
 		return err
 	}
-	return c.withStore(ctx, func(store claimStore) error {
+	return c.withStore(ctx, claimsSubject, func(store claimStore) error {
 		claims, err := lookUp(ctx, store, works)
 		if err != nil {
 			return err
@@ -205,7 +205,7 @@ func (how claimChange) applyIfUnchanged(ctx context.Context, store claimStore, s
 }
 
 func (c *claimsCommand) runUnfinished(ctx context.Context, _ []string) error {
-	return c.withStore(ctx, func(store claimStore) error {
+	return c.withStore(ctx, claimsSubject, func(store claimStore) error {
 		produce, none := printUnfinished, "No claim is unfinished."
 		if c.interrupted {
 			produce, none = c.printInterrupted, "No work was interrupted."

@@ -28,7 +28,7 @@ An error gives the exit code 4, and warnings alone give 0. Missing tables of one
 warning if the other part has its tables, unless the part is named.`,
 		Example: "  idem doctor\n  idem doctor outbox --schema billing --json",
 		RunE: a.action(func(ctx context.Context, args []string) error {
-			return a.withStore(ctx, func(store claimStore) error {
+			return a.withStore(ctx, subject{}, func(store claimStore) error {
 				results, err := diagnose(ctx, store, args)
 				if err != nil {
 					return err

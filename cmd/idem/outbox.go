@@ -128,7 +128,7 @@ func knownOutboxes(ctx context.Context, store *sqlstore.Store, wanted ...string)
 }
 
 func (c *outboxCommand) withOutbox(ctx context.Context, name string, use func(*sqlstore.Outbox) error) error {
-	return c.withSQLStore(ctx, func(store *sqlstore.Store) error {
+	return c.withSQLStore(ctx, outboxSubject, func(store *sqlstore.Store) error {
 		if _, err := knownOutboxes(ctx, store, name); err != nil {
 			return err
 		}
@@ -137,7 +137,7 @@ func (c *outboxCommand) withOutbox(ctx context.Context, name string, use func(*s
 }
 
 func (c *outboxCommand) runStats(ctx context.Context, wanted []string) error {
-	return c.withSQLStore(ctx, func(store *sqlstore.Store) error {
+	return c.withSQLStore(ctx, outboxSubject, func(store *sqlstore.Store) error {
 		names, err := knownOutboxes(ctx, store, wanted...)
 		if err != nil {
 			return err

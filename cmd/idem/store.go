@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"github.com/go-sql-driver/mysql"
@@ -53,14 +54,25 @@ func (a *app) storeAddress() (*address, error) {
 	return addr, nil
 }
 
+// subject is what a command looks at in a SQL store.
+type subject struct {
+	tables    []string // a warning says if row security applies to them
+	allShards bool     // the command ignores the shard in an address of Vitess
+}
+
+var (
+	claimsSubject = subject{tables: []string{"idem_claims"}, allShards: true}
+	outboxSubject = subject{tables: []string{"idem_outbox", "idem_outbox_leases"}}
+)
+
 // withStore connects to the store, and closes it after use.
-func (a *app) withStore(ctx context.Context, use func(claimStore) error) error {
+func (a *app) withStore(ctx context.Context, of subject, use func(claimStore) error) error {
 	addr, err := a.storeAddress()
 	if err != nil {
 		return err
 	}
 	if !addr.isRedis() {
-		return a.withSQLStore(ctx, func(store *sqlstore.Store) error { return use(store) })
+		return a.withSQLStore(ctx, of, func(store *sqlstore.Store) error { return use(store) })
 	}
 	client, err := connectRedisStore(ctx, addr)
 	if err != nil {
@@ -71,17 +83,35 @@ func (a *app) withStore(ctx context.Context, use func(claimStore) error) error {
 }
 
 // withSQLStore is withStore for what Redis doesn't have.
-func (a *app) withSQLStore(ctx context.Context, use func(*sqlstore.Store) error) error {
+func (a *app) withSQLStore(ctx context.Context, of subject, use func(*sqlstore.Store) error) error {
 	addr, err := a.storeAddress()
 	if err != nil {
 		return err
 	}
+	addr.allShards = of.allShards
 	db, err := connectSQL(ctx, addr, false)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+	if strings.HasPrefix(addr.scheme, "postgres") && len(of.tables) > 0 {
+		a.warnOfRowSecurity(ctx, db, of.tables)
+	}
 	return use(a.newSQLStore(db, addr))
+}
+
+// warnOfRowSecurity warns that PostgreSQL may hide rows, which it does without an error. If the check
+// fails, the command goes on, since its own statements tell what is wrong.
+func (a *app) warnOfRowSecurity(ctx context.Context, db *sql.DB, tables []string) {
+	const query = `SELECT coalesce(string_agg(name, ' and '), '') FROM unnest($2::text[]) name
+		WHERE row_security_active(to_regclass(concat(quote_ident(nullif($1, '')) || '.', name))::oid)`
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	var secured string
+	if err := db.QueryRowContext(ctx, query, a.schema, tables).Scan(&secured); err == nil && secured != "" {
+		a.stderr.printf("idem: warning: row security may hide rows of %s from this user; "+
+			"to see all, connect as a user with BYPASSRLS", secured)
+	}
 }
 
 func (a *app) newSQLStore(db *sql.DB, addr *address) *sqlstore.Store {
@@ -181,6 +211,9 @@ func postgresURL(addr *address) (string, error) {
 	return strings.TrimSuffix("postgres://"+user+strings.Join(addr.hosts, ",")+"/"+path+"?"+addr.query(), "?"), err
 }
 
+// vitessShard matches the shard in KEYSPACE:SHARD or KEYSPACE/SHARD. A tablet type may follow, as in @replica.
+var vitessShard = regexp.MustCompile(`[:/][^@]*`)
+
 func mysqlConnector(addr *address) (driver.Connector, error) {
 	tlsConfig, err := addr.takeTLS()
 	if err := cmp.Or(err, addr.checkOneHost()); err != nil {
@@ -194,6 +227,9 @@ func mysqlConnector(addr *address) (driver.Connector, error) {
 	config, err := mysql.ParseDSN(dsn)
 	if err != nil {
 		return nil, exitError{err, exitUsage}
+	}
+	if addr.scheme == "vitess" && addr.allShards {
+		config.DBName = vitessShard.ReplaceAllString(config.DBName, "")
 	}
 	if config.DBName == "" {
 		return nil, exitErrorf(exitUsage, "the URL names no database, as in %s://HOST/DATABASE", addr.scheme)
