@@ -14,5 +14,5 @@ func (s *Store) warnOfCitus(ctx context.Context, table string) {
 	err := s.timeout.Do(ctx, func(ctx context.Context) error {
 		return s.pool.QueryRow(ctx, sqlcommon.PostgresCitusFault, s.schema, table).Scan(&fault)
 	})
-	sqlcommon.WarnOfCitus(ctx, s.logger, "pgstore", pgx.Identifier{s.schema, table}.Sanitize(), fault, err)
+	sqlcommon.WarnOfCitus(ctx, s.logger, "pgstore", pgx.Identifier{s.schema, table}.Sanitize(), fault.Of(table), err)
 }

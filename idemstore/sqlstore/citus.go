@@ -14,7 +14,7 @@ func (s *Store) citusFault(ctx context.Context, table string) (sqlcommon.CitusFa
 	}
 	return sqlcommon.Call(ctx, s.timeout, func(ctx context.Context) (fault sqlcommon.CitusFault, err error) {
 		err = scanRow(ctx, s.db, sqlcommon.PostgresCitusFault, []any{s.schema, table}, &fault)
-		return fault, err
+		return fault.Of(table), err
 	})
 }
 
@@ -24,7 +24,7 @@ func (s *Store) warnOfCitus(ctx context.Context, table string) {
 	sqlcommon.WarnOfCitus(ctx, s.logger, "sqlstore", s.qualify(table), fault, err)
 }
 
-// diagnoseCitus reports whether Citus manages the table. The leases need no trigger, since they are
+// diagnoseCitus reports whether Citus manages the claims. The leases need no trigger, since they are
 // never written together with the work.
 func (s *Store) diagnoseCitus(ctx context.Context, table string, found *findings) (managed bool) {
 	fault, err := s.citusFault(ctx, table)

@@ -34,11 +34,19 @@ const PostgresCitusFault = `WITH marked AS (SELECT tgrelid FROM pg_trigger JOIN 
 
 const citusManual = "https://github.com/idem-go/idem/blob/main/docs/clusters.md#citus"
 
+// Of returns f if it is a fault of that table. Only the claims must be local: an outbox that Citus manages works.
+func (f CitusFault) Of(table string) CitusFault {
+	if f == CitusManaged && table != Table {
+		return ""
+	}
+	return f
+}
+
 // Explain returns the problem and its fix, for a log line or a finding.
 func (f CitusFault) Explain() (problem, fix string) {
 	if f == CitusManaged {
-		return "Citus manages the table, but idem works only with local ones",
-			"make it local with undistribute_table, in a schema that isn't distributed: see " + citusManual
+		return "Citus manages the table, but claims work only in a local one",
+			"make it local with undistribute_table, or move it out of a distributed schema with ALTER TABLE … SET SCHEMA: see " + citusManual
 	}
 	return "Citus can commit work without its claim or its events, so work can run twice and events can be lost",
 		"give the table an enabled trigger with the function idem_two_phase, whose table is in Citus's metadata: see " + citusManual

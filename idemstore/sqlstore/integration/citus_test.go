@@ -26,11 +26,10 @@ import (
 const citusMark = "CREATE TRIGGER mark AFTER TRUNCATE ON %s EXECUTE FUNCTION public.citus_truncate_trigger();"
 
 // citusCure is the manual's, with the mark in place of citus_add_local_table_to_metadata.
-var citusCure = `CREATE TABLE idem_two_phase ();` + fmt.Sprintf(citusMark, "idem_two_phase") + `
-	CREATE FUNCTION idem_two_phase() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
-		AS 'BEGIN DELETE FROM idem_two_phase; RETURN NULL; END';
-	CREATE TRIGGER two_phase BEFORE INSERT ON idem_claims EXECUTE FUNCTION idem_two_phase();
-	CREATE TRIGGER two_phase BEFORE INSERT ON idem_outbox EXECUTE FUNCTION idem_two_phase();`
+func citusCure(t *testing.T) string {
+	cure := manualBlocks(t, "clusters.md", "sql")[0]
+	return strings.Replace(cure, "SELECT citus_add_local_table_to_metadata('idem_two_phase');", fmt.Sprintf(citusMark, "idem_two_phase"), 1)
+}
 
 // citusApp has a database of its own, since all schemas see a mark. Its search path is the schema shop.
 type citusApp struct {
@@ -100,7 +99,7 @@ func TestCitusWarningLastsUntilTheTriggersFire(t *testing.T) {
 	a.requireWarnings("", manual, "idem_claims", "idem_outbox") // which they have just created
 	a.requireFindings("idem_claims setting true", "idem_outbox setting true")
 
-	a.exec(citusCure)
+	a.exec(citusCure(t))
 	a.requireWarnings("", "")
 	a.requireWarnings("shop", "")
 	a.requireFindings()
@@ -128,12 +127,13 @@ func TestCitusTriggersKeepClaimsAndEnqueueWorking(t *testing.T) {
 	t.Parallel()
 	a, ctx := newCitusApp(t), t.Context()
 	a.requireWarnings("", "")
-	a.exec(citusCure)
+	a.exec(citusCure(t))
+	a.exec("CREATE PUBLICATION changes FOR ALL TABLES") // as Debezium does; then a DELETE needs a primary key
 	pg, store := pgstore.New(a.pool, pgstore.WithSchema("shop")), New(a.db, PostgreSQL)
 	for runner, outbox := range map[idemstore.Runner]idemoutbox.Enqueuer{
 		pg.InTx(pgx.TxOptions{}): pg.Outbox("o").Enqueuer(a.pool), store.InSQLTx(nil): store.Outbox("o").Enqueuer(a.db),
 	} {
-		a.exec("INSERT INTO idem_two_phase DEFAULT VALUES")
+		a.exec("INSERT INTO idem_two_phase VALUES (1)")
 		claim := idemstore.Claim{ID: idemstore.NewID(testkit.Name())}
 		for range 2 {
 			_, err := idemstore.Once(ctx, runner, claim, time.Hour, func(ctx context.Context) (bool, error) {
@@ -149,16 +149,18 @@ func TestCitusTriggersKeepClaimsAndEnqueueWorking(t *testing.T) {
 	}
 }
 
-func TestCitusMustNotManageTheTables(t *testing.T) {
+func TestCitusMustNotManageTheClaims(t *testing.T) {
 	t.Parallel()
 	a := newCitusApp(t)
 	a.requireWarnings("", "")
-	a.exec(citusCure)
-	for _, table := range []string{"idem_claims", "idem_outbox", "idem_outbox_leases"} {
-		a.exec(fmt.Sprintf(citusMark, table))
-	}
-	a.requireWarnings("", "Citus manages the table", "idem_claims", "idem_outbox")
-	a.requireFindings("idem_claims schema false", "idem_outbox schema false", "idem_outbox_leases schema false")
+	a.exec(citusCure(t))
+	a.exec(fmt.Sprintf(citusMark, "idem_outbox") + fmt.Sprintf(citusMark, "idem_outbox_leases"))
+	a.requireWarnings("", "")
+	a.requireFindings()
+
+	a.exec(fmt.Sprintf(citusMark, "idem_claims"))
+	a.requireWarnings("", "SET SCHEMA", "idem_claims")
+	a.requireFindings("idem_claims schema false")
 }
 
 func TestCitusCheckThatFailsOnlyWarns(t *testing.T) {
