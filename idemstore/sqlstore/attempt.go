@@ -259,7 +259,8 @@ func (a *attempt) resolveFailure(ctx context.Context, cause error) (*idemstore.R
 	failure.Cause = sqlcommon.DiscardReadOnly(ctx, a.store, failure.Cause)
 	if a.claims() {
 		failure.Stored, failure.LookupErr = a.lookup(ctx)
-		if failure.Stored == nil && a.store.isVitess() && errors.Is(cause, idemstore.ErrRunning) { // it may have another key of its shard
+		if failure.Stored == nil && a.store.isVitess() && errors.Is(cause, idemstore.ErrRunning) {
+			// The claim that is in the way may have another key of the same shard.
 			failure.Stored, failure.LookupErr = a.lookup(a.store.withoutShard(ctx))
 		}
 	}

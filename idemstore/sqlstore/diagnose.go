@@ -29,7 +29,7 @@ func (s *Store) Diagnose(ctx context.Context) ([]idemstore.Finding, error) {
 // sequence that is behind the rows, if the user may SELECT from that sequence.
 func (s *Store) DiagnoseOutboxes(ctx context.Context) ([]idemstore.Finding, error) {
 	if s.isVitess() {
-		return s.diagnose(ctx, s.diagnoseVitess(messagesTable, leasesTable), s.diagnoseVitessRelays)
+		return s.diagnose(ctx, s.diagnoseVitess(messagesTable, leasesTable), s.diagnoseRelays)
 	}
 	return s.diagnose(ctx, s.diagnoseOutboxTables, s.diagnoseRelays, s.diagnoseSetup(messagesTable, leasesTable), s.diagnoseSequence)
 }
@@ -156,6 +156,10 @@ func (s *Store) diagnoseRelays(ctx context.Context, found *findings) error {
 		return nil // the tables may not be readable
 	}
 	names, err := s.OutboxNames(ctx)
+	if errors.Is(err, errNoShard) {
+		found.add(shardedRelaysFinding)
+		return nil
+	}
 	if err != nil {
 		return err
 	}

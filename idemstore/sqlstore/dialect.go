@@ -69,7 +69,7 @@ var (
 	// Vitess is MySQL behind Vitess 24, with or without shards. The DSN must have
 	// transaction_mode=%27single%27, and on a sharded keyspace each claim needs [OnShard]. Duplicates of
 	// running work wait for it, and hold a connection meanwhile. The keys that the store makes for ClaimFirst
-	// and the shared guard are numbers, which the vindex binary puts on one shard. See docs/clusters.md.
+	// and the shared guard are numbers, which the vindex binary puts on one shard. See docs/vitess.md.
 	Vitess = vitessDialect()
 )
 

@@ -54,7 +54,8 @@ func (s *Store) compileUnprepared(tx Tx, template string, v values) statement {
 	return s.compile(template)
 }
 
-// galeraCheck finds a driver that prepares its statements. Only MariaDB reads the comment.
+// galeraCheck finds a driver that prepares its statements. Its query has an argument, so such a driver prepares
+// it, and the query then sees its own connection in the state Execute. Only MariaDB reads the part in /*M! */.
 var galeraCheck = setupCheck{
 	kind:   idemstore.FindingSetting,
 	tables: []string{claimsTable.name},

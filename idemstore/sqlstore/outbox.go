@@ -18,6 +18,7 @@ type Outbox struct {
 	idemoutbox.Admin // Stats, Parked, Retry and Discard
 
 	table *sqloutbox.Table
+	admin *sqloutbox.Table // the same rows, for an operator's writes
 	store *Store
 	check schemaCheck
 }
@@ -36,6 +37,7 @@ type Outbox struct {
 //
 // On a sharded keyspace of [Vitess], a message's Key must be the key of the work's rows. All calls but
 // Migrate and Enqueue then need a pool whose database is KEYSPACE:SHARD, so each shard has its own relay.
+// Under the dialect [MySQL], only the retries, the discards and [Store.OutboxNames] demand such a pool.
 func NewOutbox(db *sql.DB, dialect Dialect, name string, opts ...idemoutbox.Option) *Outbox {
 	return New(db, dialect).Outbox(name, opts...)
 }
@@ -43,14 +45,18 @@ func NewOutbox(db *sql.DB, dialect Dialect, name string, opts ...idemoutbox.Opti
 // Outbox is [NewOutbox] with the store's database and schema.
 func (s *Store) Outbox(name string, opts ...idemoutbox.Option) *Outbox {
 	var pool sqloutbox.DB = outboxPool{s.db}
+	adminPool := pool
 	switch s.dialect.outbox() {
 	case sqloutbox.MySQL:
 		pool = mysqlOutboxPool{outboxPool{s.db}}
+		adminPool = oneShardPool{pool, s}
 	case sqloutbox.Vitess:
 		pool = vitessOutboxPool{outboxPool{s.db}, s}
+		adminPool = pool
 	}
 	table := sqloutbox.New(pool, s.dialect.outbox(), s.schema, name, opts).WithTimeout(s.timeout)
-	return &Outbox{Store: table, Admin: table, table: table, store: s}
+	admin := sqloutbox.New(adminPool, s.dialect.outbox(), s.schema, name, opts).WithTimeout(s.timeout)
+	return &Outbox{Store: table, Admin: admin, table: table, admin: admin, store: s}
 }
 
 // OutboxSchema returns SQL that creates the outbox's tables, for those who run migrations with

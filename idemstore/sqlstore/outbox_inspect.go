@@ -28,7 +28,7 @@ func (o *Outbox) AllFailing(ctx context.Context) iter.Seq2[idemoutbox.Record, er
 // DiscardFailing deletes failing messages for good, so that their keys go on, and returns how many of
 // seqs were failing. An attempt that is under way may still publish such a message.
 func (o *Outbox) DiscardFailing(ctx context.Context, seqs ...int64) (int64, error) {
-	return o.table.DiscardFailing(ctx, seqs...)
+	return o.admin.DiscardFailing(ctx, seqs...)
 }
 
 // OutboxNames returns the sorted names of the outboxes in the store's schema: those that have a
@@ -36,12 +36,13 @@ func (o *Outbox) DiscardFailing(ctx context.Context, seqs ...int64) (int64, erro
 func (s *Store) OutboxNames(ctx context.Context) ([]string, error) {
 	query := "SELECT outbox FROM " + s.qualify(leasesTable.name) +
 		" UNION SELECT DISTINCT outbox FROM " + s.qualify(messagesTable.name) + " ORDER BY outbox"
-	names, err := callIn(ctx, s.timeout, s.maintain, func(ctx context.Context, tx Tx) (names []string, err error) {
-		if s.isVitess() {
-			if err := s.requireOneShard(ctx); err != nil {
-				return nil, err
-			}
+	onOneShard := func(ctx context.Context, run func(context.Context, Tx) error) error {
+		if err := s.requireOneShard(ctx); err != nil {
+			return err
 		}
+		return s.maintain(ctx, run)
+	}
+	names, err := callIn(ctx, s.timeout, onOneShard, func(ctx context.Context, tx Tx) (names []string, err error) {
 		err = scanRows(ctx, tx, query, nil, func(rows *sql.Rows) error {
 			var name string
 			err := rows.Scan(&name)

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	vitessManual = "https://github.com/idem-go/idem/blob/main/docs/clusters.md#vitess"
+	vitessManual = "https://github.com/idem-go/idem/blob/main/docs/vitess.md"
 	dialectHint  = "this server is Vitess, so use the dialect sqlstore.Vitess, and vitess:// for the command idem; see " + vitessManual
 	shardHint    = "a transaction can use only one shard, so OnShard and the Key of each event must have the key of the work's rows, " +
 		"and idem's tables the same vindex"
@@ -24,7 +24,7 @@ const (
 
 var (
 	errMode       = errkind.New(idem.ErrInvalidOption, "%s: %s", modeProblem, modeFix)
-	errVSchema    = errkind.New(idem.ErrInvalidOption, "give idem's tables the vindex of your own in the VSchema: see %s", vitessManual)
+	errVSchema    = errkind.New(idem.ErrInvalidOption, "in the VSchema, give idem's tables the same vindex as your own tables: see %s", vitessManual)
 	errDirtyReads = errors.New("the connection is at READ UNCOMMITTED, so it would see what is later rolled back; " +
 		"Vitess keeps the level of a transaction on its connection, so give such transactions another pool")
 	errNoShardKey = errkind.New(idem.ErrInvalidOption, "the keyspace is sharded, so a claim needs the key of its work: "+

@@ -3,7 +3,6 @@ package sqlstore
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -15,7 +14,7 @@ import (
 	"github.com/idem-go/idem/idemstore/internal/sqloutbox"
 )
 
-var errNoShard = errkind.New(idem.ErrInvalidOption, "the outbox is sharded, and each shard numbers its own messages: "+
+var errNoShard = errkind.New(idem.ErrInvalidOption, "the outbox is sharded, and each shard has its own messages and lease: "+
 	"connect to one shard, with KEYSPACE:SHARD as the database, and run a relay for each")
 
 func (o *Outbox) migrateVitess(ctx context.Context) error {
@@ -85,27 +84,37 @@ func (p vitessOutboxPool) Query(ctx context.Context, query string, args []any, e
 	return scanRows(ctx, conn, query, args, func(rows *sql.Rows) error { return each(rows) })
 }
 
-// requireOneShard asks each time, since a keyspace may be sharded while its relay runs.
+// oneShardPool is for an operator's writes under the dialect MySQL, whose server may be Vitess. They name
+// messages by seq, which each shard may have given out.
+type oneShardPool struct {
+	sqloutbox.DB
+	store *Store
+}
+
+func (p oneShardPool) Exec(ctx context.Context, query string, args []any) (int64, error) {
+	if err := p.store.requireOneShard(ctx); err != nil {
+		return 0, err
+	}
+	return p.DB.Exec(ctx, query, args)
+}
+
+// requireOneShard asks Vitess each time, since a keyspace may be sharded while its relay runs.
 func (s *Store) requireOneShard(ctx context.Context) error {
 	pool, err := s.poolSession(ctx)
-	if err != nil {
+	if err != nil || !s.isVitess() && !s.needsVitess.Load() {
 		return err
 	}
 	column, err := s.shardedBy(ctx, s.db, pool, messagesTable)
-	if err == nil && column != "" {
-		return errNoShard
+	switch {
+	case column != "":
+		return s.explainVitess(errNoShard)
+	case !s.isVitess() && sqlcommon.MySQLNumber(err) != 0: // the dialect MySQL needs no readable VSchema
+		return nil
 	}
 	return err
 }
 
-// diagnoseVitessRelays is diagnoseRelays, if the pool reaches only one shard.
-func (s *Store) diagnoseVitessRelays(ctx context.Context, found *findings) error {
-	if err := s.requireOneShard(ctx); !errors.Is(err, errNoShard) {
-		return s.diagnoseRelays(ctx, found)
-	}
-	found.add(idemstore.Finding{
-		Kind: idemstore.FindingUnchecked, Warning: true,
-		Problem: "the outbox is sharded, so its relays aren't checked", Fix: "check each shard, with KEYSPACE:SHARD as the database",
-	})
-	return nil
+var shardedRelaysFinding = idemstore.Finding{
+	Kind: idemstore.FindingUnchecked, Warning: true,
+	Problem: "the outbox is sharded, so its relays aren't checked", Fix: "check each shard, with KEYSPACE:SHARD as the database",
 }

@@ -56,14 +56,17 @@ func (s *Store) diagnoseVitess(tables ...probedTable) diagnosis {
 		}
 		for _, t := range tables {
 			columns, err := s.showColumns(ctx, pool, t)
-			if err != nil {
+			var warnings []string
+			switch {
+			case errors.Is(err, errVSchema):
+			case err != nil:
 				return err
-			}
-			if len(columns) == 0 {
+			case len(columns) == 0:
 				found.add(s.noTableFinding(t))
 				return nil
+			default:
+				warnings, err = s.checkVitessTable(ctx, pool, t, columns)
 			}
-			warnings, err := s.checkVitessTable(ctx, pool, t, columns)
 			if errors.Is(err, errVSchema) {
 				problem := strings.TrimSuffix(err.Error(), "; "+errVSchema.Error())
 				found.add(idemstore.Finding{Kind: idemstore.FindingSchema, Problem: problem, Fix: errVSchema.Error()})
@@ -102,10 +105,15 @@ func (s *Store) showColumns(ctx context.Context, pool *session, t probedTable) (
 	if len(primary) == 1 {
 		columns[primary[0]].Unique = true
 	}
-	if err != nil && s.dialect.isMissingTable(err) {
+	switch {
+	case err == nil:
+		return columns, nil
+	case s.dialect.isMissingTable(err):
 		return nil, nil
+	case strings.Contains(err.Error(), "table "+t.name+" not found"): // vtgate has no shard to ask
+		return nil, fmt.Errorf("the VSchema lacks %s; %w", t.name, errVSchema)
 	}
-	return columns, err
+	return nil, err
 }
 
 func (s *Store) checkVitessTable(ctx context.Context, pool *session, t probedTable, columns []sqlcommon.Column) (warnings []string, err error) {

@@ -18,8 +18,8 @@ import (
 // [Store.First] or [Store.FirstBatch], or put it into the request before idemhttp. BatchInbox, ClaimFirst
 // and the shared guard ignore it.
 //
-// On a sharded keyspace, a call without a key fails before the work, and uses no attempt. Work that reads
-// or writes on another shard fails.
+// On a sharded keyspace, a call without a key fails before the work, and uses no attempt. Work that writes
+// on another shard fails. It may read there, but can't make a savepoint afterwards.
 func OnShard(ctx context.Context, key string) context.Context {
 	return context.WithValue(ctx, shardKey{}, &key)
 }

@@ -8,6 +8,7 @@ import (
 
 // VitessDSN returns a DSN for a keyspace of scripts/servers, or for one of its shards. The
 // keyspaces one, two and four have that many shards. numbers has two, with the vindex hash.
+// The outbox of four has no sequence, as in programs that have followed the manual of 73c7783.
 func VitessDSN(t testing.TB, keyspace string) string {
 	Slow(t)
 	address := os.Getenv("IDEM_VITESS_ADDRESS")

@@ -5,25 +5,19 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"maps"
 	"os"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
-	"github.com/idem-go/idem/idemoutbox"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
-	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -194,74 +188,3 @@ func TestVitessMessageCostsOneShard(t *testing.T) {
 	assert.Less(t, ratio, 1.2)
 }
 
-func TestVitessOutbox(t *testing.T) {
-	outboxSuite(t, openDSN(t, testkit.VitessKeyspace(t, "one")), Vitess)
-	k := openKeyspace(t, "four")
-	outboxSuite(t, k.with(t, "/four", "/four:c0-").db, Vitess)
-	k.must("TRUNCATE idem_outbox")
-
-	const payments = 600
-	outbox := k.Outbox("events")
-	_, acquireErr := outbox.Acquire(t.Context(), "relay", time.Minute)
-	_, retryErr := outbox.Retry(t.Context(), 1)
-	_, discardErr := outbox.Discard(t.Context(), 1)
-	_, namesErr := k.OutboxNames(t.Context())
-	for _, err := range []error{acquireErr, retryErr, discardErr, namesErr} {
-		require.ErrorContains(t, err, "KEYSPACE:SHARD")
-	}
-	onShard := k.with(t, "/four", "/four:-40", WithSchema("four")).Outbox("events")
-	require.NoError(t, onShard.Migrate(t.Context()))
-	require.ErrorIs(t, byAccount(ways["Inbox"](t, k.Runner, func(ctx context.Context, _ int) error {
-		return onShard.Enqueuer(k.db).Enqueue(ctx, idemoutbox.Message{Topic: "paid"})
-	}))(t.Context(), 0), idemoutbox.ErrInvalid)
-
-	var mu sync.Mutex
-	var calls, published atomic.Int64
-	balances := make(map[string][]int)
-	publish := idemoutbox.PublisherFunc(func(_ context.Context, msgs []idemoutbox.Message) []error {
-		if calls.Add(1)%20 == 0 {
-			return slices.Repeat([]error{errWork}, len(msgs))
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		for _, m := range msgs {
-			balances[m.Key] = append(balances[m.Key], number(string(m.Body)))
-		}
-		published.Add(int64(len(msgs)))
-		return make([]error, len(msgs))
-	})
-	ctx, stop := context.WithCancel(t.Context())
-	var relays sync.WaitGroup
-	defer relays.Wait()
-	defer stop()
-	for _, shard := range fourShards {
-		relay := &idemoutbox.Relay{Store: NewOutbox(openDSN(t, testkit.VitessDSN(t, "four:"+shard)), Vitess, "events"), Publisher: publish}
-		relays.Go(func() { assert.NoError(t, relay.Run(ctx)) })
-	}
-	pay := byAccount(ways["Inbox"](t, k.Runner, func(ctx context.Context, n int) error {
-		event := idemoutbox.Message{Topic: "paid", Key: strconv.Itoa(accountOf(n))}
-		if err := k.credit(ctx, n); err != nil {
-			return err
-		}
-		if err := DB(ctx, k.db).QueryRowContext(ctx, "SELECT cents FROM accounts WHERE id = ?", accountOf(n)).Scan(&event.Body); err != nil {
-			return err
-		}
-		return outbox.Enqueuer(k.db).Enqueue(ctx, event)
-	}))
-	assert.Empty(t, payAll(t, []payFunc{pay, pay}, payments))
-	require.Eventually(t, func() bool { return k.count("idem_outbox") == 0 }, testkit.Patience, 50*time.Millisecond)
-	stop()
-	relays.Wait()
-	assert.EqualValues(t, payments, published.Load())
-	for got := range maps.Values(balances) {
-		assert.True(t, slices.IsSorted(got) && got[len(got)-1] == len(got), got)
-	}
-
-	// A Reshard creates a table from this text, and wants the same text back.
-	behind, table := behindVitess(t), [2]string{}
-	scratch(t, behind, "CREATE DATABASE copy", "DROP DATABASE copy")
-	require.NoError(t, behind.QueryRowContext(t.Context(), "SHOW CREATE TABLE `vt_four_c0-`.idem_outbox").Scan(new(string), &table[0]))
-	require.NoError(t, execScript(t.Context(), behind, strings.Replace(table[0], "TABLE ", "TABLE copy.", 1)))
-	require.NoError(t, behind.QueryRowContext(t.Context(), "SHOW CREATE TABLE copy.idem_outbox").Scan(new(string), &table[1]))
-	assert.Equal(t, table[0], table[1])
-}

@@ -267,6 +267,14 @@ func TestVitessChecksItsTables(t *testing.T) {
 	change("ADD VINDEX xxhash (id)", "by id, but must shard it by shard_key")
 	assert.Contains(t, diagnose(k.Store), "must shard it by shard_key")
 	change("DROP VINDEX xxhash", "the VSchema lacks idem_claims")
+	for _, shard := range fourShards {
+		k.with(t, "/four", "/four:"+shard).must("DROP TABLE idem_claims")
+	}
+	require.Eventually(t, func() bool { // vtgate forgets the table
+		return strings.Contains(fmt.Sprint(execScript(ctx, k.db, "SHOW COLUMNS FROM idem_claims")), "not found")
+	}, testkit.Patience, 50*time.Millisecond)
+	assert.ErrorContains(t, k.Migrate(ctx), "the VSchema lacks idem_claims", "before the table exists")
+	assert.Contains(t, diagnose(k.Store), "the VSchema lacks idem_claims")
 	change("ADD VINDEX xxhash (shard_key)", "<nil>")
 
 	k.must("ALTER TABLE idem_claims DROP PRIMARY KEY, ADD PRIMARY KEY (id, shard_key)")
