@@ -20,6 +20,7 @@ import (
 //
 // Changes that are sent again after a failover of MySQL or MariaDB run again, since each server has
 // its own positions. So do those whose JSON is reformatted on the way, since the row counts as it is written.
+// The data of the connector for MariaDB has Debezium's version, so there an upgrade of Debezium does the same.
 func DebeziumChange(m Message) (string, error) {
 	position, err := First(JSON("iodebeziumlsn"), JSON("iodebeziumpos"))(m)
 	if position == "" {
