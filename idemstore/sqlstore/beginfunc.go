@@ -34,7 +34,7 @@ const (
 // given to [AfterCommit] meanwhile. opts.ReadOnly is ignored there. In these cases the work fails and
 // nothing commits, even if it ignores the error:
 //
-//   - The savepoint or its rollback fails, as it does on MySQL after a deadlock.
+//   - The rollback fails, or on MySQL the savepoint, as they do there after a deadlock.
 //   - opts has a stricter isolation level than InSQLTx was given, or by default than read committed.
 //   - Another goroutine calls it meanwhile, or the call outlasts the work.
 //
@@ -75,8 +75,11 @@ func (s *txScope) inSavepoint(ctx context.Context, opts *sql.TxOptions, fn func(
 		return err
 	}
 	defer s.pop()
-	if err := sp.send(ctx, "SAVEPOINT"); err != nil {
+	switch err := sp.send(ctx, "SAVEPOINT"); {
+	case err != nil && s.store.dialect.isMySQL():
 		return s.failInNewTx(ctx, err)
+	case err != nil: // PostgreSQL refuses it after an error, which an outer call may yet roll back
+		return err
 	}
 	released := false
 	defer func() {
@@ -126,10 +129,18 @@ func (s *txScope) send(ctx context.Context, texts ...string) error {
 // failInNewTx is fail for a savepoint's statement that has failed. MySQL may have ended the transaction, and
 // the work's later writes would then commit alone. So it begins a transaction for them, which is rolled back too.
 func (s *txScope) failInNewTx(ctx context.Context, cause error) error {
-	if s.store.dialect.isMySQL() {
-		if err := s.send(ctx, "ROLLBACK", "START TRANSACTION"); err != nil {
-			cause = fmt.Errorf("%w; then: %w", cause, err)
-		}
+	if !s.store.dialect.isMySQL() {
+		return s.fail(cause)
+	}
+	// Vitess and Galera may report a lost transaction to the first ROLLBACK. Only one that has succeeded
+	// may be followed by START TRANSACTION, which would commit an open transaction.
+	restart := func() error { return s.send(ctx, "ROLLBACK", "START TRANSACTION") }
+	err := restart()
+	if sqlcommon.MySQLNumber(err) != 0 {
+		err = restart()
+	}
+	if err != nil {
+		cause = fmt.Errorf("%w; then: %w", cause, err)
 	}
 	return s.fail(cause)
 }

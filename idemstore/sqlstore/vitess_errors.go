@@ -17,7 +17,7 @@ const (
 	vitessManual = "https://github.com/idem-go/idem/blob/main/docs/vitess.md"
 	dialectHint  = "this server is Vitess, so use the dialect sqlstore.Vitess, and vitess:// for the command idem; see " + vitessManual
 	shardHint    = "a transaction can use only one shard, so OnShard and the Key of each event must have the key of the work's rows, " +
-		"and idem's tables the same vindex"
+		"idem's tables the same vindex, and no savepoint may follow a read on another shard"
 	modeProblem = "Vitess could commit work without its claim or its events"
 	modeFix     = "put transaction_mode=%27single%27 into the DSN"
 )

@@ -106,7 +106,7 @@ func (s *Store) requireOneShard(ctx context.Context) error {
 	}
 	column, err := s.shardedBy(ctx, s.db, pool, messagesTable)
 	switch {
-	case column != "":
+	case column != "", pool.namesKeyRange():
 		return s.explainVitess(errNoShard)
 	case !s.isVitess() && sqlcommon.MySQLNumber(err) != 0: // the dialect MySQL needs no readable VSchema
 		return nil

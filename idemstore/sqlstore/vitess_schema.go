@@ -170,6 +170,9 @@ func (s *Store) shardedBy(ctx context.Context, tx Tx, of *session, t probedTable
 // namesShard reports whether the DSN's database is KEYSPACE:SHARD.
 func (s *session) namesShard() bool { return strings.ContainsAny(string(s.database), ":/") }
 
+// namesKeyRange reports whether the DSN's database is KEYSPACE[RANGE], whose statements go to several shards.
+func (s *session) namesKeyRange() bool { return strings.Contains(string(s.database), "[") }
+
 // qualifyIn leaves the keyspace out for a shard, whose MySQL doesn't know that name.
 func (s *Store) qualifyIn(pool *session, name string) string {
 	if pool.namesShard() {

@@ -3,7 +3,7 @@ package sqlcommon
 import (
 	"errors"
 	"fmt"
-	"strings"
+	"regexp"
 	"sync/atomic"
 
 	"github.com/idem-go/idem"
@@ -28,13 +28,14 @@ func (f *SetupFault) Note(err error) error {
 	return err
 }
 
-// lacksDefault reports whether the INSERT of an event was refused for a column that it leaves out. The body
-// is the only value that may be NULL for one event and not for the next.
+// ownColumnIsNull matches the errors of PostgreSQL and SQLite for the columns that Enqueue leaves to their
+// defaults. A column that the user has added may be NULL for one message alone.
+var ownColumnIsNull = regexp.MustCompile(`null value in column "(seq|state|attempts)" of relation "idem_outbox"|` +
+	`NOT NULL constraint failed: idem_outbox\.(state|attempts)\b`)
+
 func lacksDefault(err error) bool {
-	const mysqlNoDefault, notNullViolation = 1364, "23502"
-	text := err.Error()
-	isNull := SQLState(err) == notNullViolation || strings.Contains(text, "NOT NULL constraint failed") // SQLite
-	return MySQLNumber(err) == mysqlNoDefault || isNull && strings.Contains(text, "idem_outbox") && !strings.Contains(text, "body")
+	const mysqlNoDefault = 1364
+	return MySQLNumber(err) == mysqlNoDefault || ownColumnIsNull.MatchString(err.Error())
 }
 
 // AddTo returns the error of the failed work, with the fault if the work has hidden it.

@@ -154,6 +154,22 @@ func TestBeginFuncThatLosesTheTransactionLetsNothingCommit(t *testing.T) {
 	}
 }
 
+func TestBeginFuncRecoversFromANestedCallAfterAnError(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, d database) {
+		a := newApp(t, d)
+		require.NoError(t, a.do(a.InSQLTx(nil), func(ctx context.Context) error {
+			require.Error(t, a.payThen(ctx, func(tx *sql.Tx) error {
+				err := execScript(ctx, tx, "INSERT INTO missing VALUES (1)")
+				_ = a.payThen(ctx, succeeds) // PostgreSQL refuses its savepoint
+				return err
+			}))
+			return a.payThen(ctx, succeeds)
+		}))
+		require.Equal(t, 1, a.payments())
+	})
+}
+
 func TestBeginFuncManyTimesInOneHandler(t *testing.T) {
 	testkit.Slow(t)
 	each(t, func(t *testing.T, d database) {

@@ -69,6 +69,18 @@ func TestAMissingDefaultUsesAttemptsOnlyInTheHandlersTables(t *testing.T) {
 	})
 }
 
+func TestANullInAnAddedColumnOfTheOutboxUsesAttempts(t *testing.T) {
+	t.Parallel()
+	a := newAppOn(t, openPostgres(t), PostgreSQL)
+	outbox := migratedOutbox(t, a.db, PostgreSQL)
+	a.must("ALTER TABLE idem_outbox ADD tenant text; ALTER TABLE idem_outbox ALTER tenant SET NOT NULL, ALTER tenant SET DEFAULT current_setting('app.tenant', true)")
+	err := a.do(a.InSQLTx(nil), func(ctx context.Context) error {
+		return outbox.Enqueuer(a.db).Enqueue(ctx, idemoutbox.Message{Topic: "billed"})
+	})
+	assert.ErrorContains(t, err, "tenant")
+	assert.False(t, idem.IsTransient(err), err)
+}
+
 func TestEnqueuerAfterSQLiteHasRolledBack(t *testing.T) {
 	t.Parallel()
 	db := openSQLite(t)

@@ -152,8 +152,10 @@ func TestVitessOperatorsWritesNeedAShard(t *testing.T) {
 			}
 		}
 	}
+	_, err := open(MySQL, "four[-]").Outbox("events").Retry(ctx, 1)
+	assert.ErrorContains(t, err, "KEYSPACE:SHARD")
 	require.Equal(t, []int{4, 8}, []int{k.count("idem_outbox WHERE state = 'parked'"), k.count("idem_outbox")})
-	_, err := open(MySQL, "four").Outbox("events").Parked(ctx, 0, 10)
+	_, err = open(MySQL, "four").Outbox("events").Parked(ctx, 0, 10)
 	require.NoError(t, err)
 
 	one := openKeyspace(t, "one")

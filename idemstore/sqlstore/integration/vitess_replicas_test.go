@@ -129,6 +129,24 @@ func TestVitessBoundsRetriesOfALostShard(t *testing.T) {
 	}
 }
 
+// The handler takes the step for optional, and goes on.
+func TestVitessShardLostAroundBeginFuncLetsNothingCommit(t *testing.T) {
+	k, mysql := openKeyspace(t, "four"), behindVitess(t)
+	lose := func(ctx context.Context) { require.NoError(t, loseShard(ctx, mysql, DB(ctx, k.db), 0)) }
+	for name, step := range map[string]func(context.Context) error{
+		"before the call": func(ctx context.Context) error { lose(ctx); return BeginFunc(ctx, k.db, nil, succeeds) },
+		"in the call": func(ctx context.Context) error {
+			return BeginFunc(ctx, k.db, nil, func(*sql.Tx) error { lose(ctx); return errWork })
+		},
+	} {
+		assert.Error(t, byAccount(ways["Inbox"](t, k.InTx(plain(k.db)), func(ctx context.Context, n int) error {
+			require.Error(t, step(ctx), name)
+			return k.credit(ctx, n)
+		}))(t.Context(), 0), name)
+		assert.Zero(t, k.count("entries"), name)
+	}
+}
+
 // The rows are copied as a Reshard does it: each goes where its vindex says.
 func TestVitessClaimsMoveWithTheirWork(t *testing.T) {
 	const payments = 200
