@@ -68,9 +68,14 @@ require (
 	github.com/go-playground/validator/v10 v10.30.1 // indirect
 	github.com/goccy/go-json v0.10.5 // indirect
 	github.com/goccy/go-yaml v1.19.2 // indirect
+	github.com/gofiber/fiber/v3 v3.8.0
 	github.com/google/uuid v1.6.0 // indirect
 	github.com/hashicorp/errwrap v1.1.0 // indirect
 	github.com/hashicorp/go-multierror v1.1.1 // indirect
+	github.com/idem-go/idem/adapters/idemecho5 v0.1.0
+	github.com/idem-go/idem/adapters/idemfiber v0.1.0
+	github.com/idem-go/idem/adapters/idemgorm v0.1.0
+	github.com/idem-go/idem/adapters/idemhuma v0.1.0
 	github.com/jackc/pgpassfile v1.0.0 // indirect
 	github.com/jackc/pgservicefile v0.0.0-20240606120523-5a60cdf6a761 // indirect
 	github.com/jackc/puddle/v2 v2.2.3 // indirect
@@ -109,6 +114,7 @@ require (
 	golang.org/x/text v0.44.0 // indirect
 	golang.org/x/time v0.16.0 // indirect
 	google.golang.org/protobuf v1.36.11 // indirect
+	gorm.io/driver/postgres v1.6.3
 	modernc.org/libc v1.80.1 // indirect
 	modernc.org/mathutil v1.7.1 // indirect
 	modernc.org/memory v1.12.1 // indirect
@@ -129,3 +135,11 @@ replace (
 	github.com/idem-go/idem/idemstore/redisstore => ../idemstore/redisstore
 	github.com/idem-go/idem/idemstore/sqlstore => ../idemstore/sqlstore
 )
+
+replace github.com/idem-go/idem/adapters/idemecho5 => ../adapters/idemecho5
+
+replace github.com/idem-go/idem/adapters/idemfiber => ../adapters/idemfiber
+
+replace github.com/idem-go/idem/adapters/idemhuma => ../adapters/idemhuma
+
+replace github.com/idem-go/idem/adapters/idemgorm => ../adapters/idemgorm

@@ -1,0 +1,154 @@
+// Package idemfiber runs handlers of Fiber v2 and v3 once for each Idempotency-Key, with an
+// [idemhttp.Endpoint]. Use it in place of adaptor.HTTPMiddleware, which runs the handler after the commit.
+//
+// # The handler's context
+//
+// The context of the work is c.Context() in v3, and c.UserContext() in v2. idem's own functions, such
+// as pgstore.DB, also find the transaction through fasthttp's context, and in v3 through c itself. Those
+// lack the work's cancellation and other libraries' values. fasthttp's context ends as soon as the server
+// begins to shut down, so work on it is then rolled back.
+//
+// # Timeouts
+//
+// v3's timeout middleware answers while the handler still runs. Inside [Middleware], the work is then
+// rolled back, and the handler's late statements fail. idemstore.ClaimFirst can't roll back, so there put
+// the timeout outside, where a late success is stored for the retry.
+//
+// In v2, use timeout.NewWithContext. timeout.New drops the handler's error, so failed work commits.
+//
+// # Responses
+//
+// A response that is a stream is read to its end before the commit, and held in memory. v3's c.End answers
+// before the commit, which may still fail. After c.Drop the work commits, unless the handler returns an error.
+//
+// Under KeepFailed, write the status of a failure and return nil. A returned error isn't stored, so its key
+// ends as "interrupted".
+package idemfiber
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/idem-go/idem/idemhttp"
+)
+
+// Ctx is what the contexts of Fiber v2 and v3 have in common.
+type Ctx interface {
+	Next() error
+	Locals(key any, value ...any) any
+	Request() *fasthttp.Request
+	Response() *fasthttp.Response
+}
+
+// Middleware runs the rest of the chain once for each key, and replays its response to duplicates. C is
+// fiber.Ctx in v3, and *fiber.Ctx in v2. Register it after recovery, compression and authentication.
+//
+// If the chain returns nil, its status decides: 2xx and 3xx commit, and others roll back. An error or a
+// panic rolls back, and goes on to the middleware further out and to the ErrorHandler. The client then
+// gets 500, unless one of those or the handler sets another status of failure.
+//
+// A chain can't run twice. If the Runner repeats the work, it is rolled back with 503.
+func Middleware[C Ctx](e *idemhttp.Endpoint) func(C) error {
+	if e == nil {
+		panic("idemfiber: the endpoint is nil")
+	}
+	return func(c C) error {
+		if header := &c.Request().Header; header.IsGet() || header.IsHead() || header.IsOptions() || header.IsTrace() {
+			return c.Next()
+		}
+		ch := &chain{c: c, outerCtx: userContext(c)}
+		return ch.serve(e)
+	}
+}
+
+type contextKey struct{}
+
+// Context returns Fiber's context of a request that [Middleware] has passed to a function of the
+// [idemhttp.Policy], such as Scope. For other requests it returns nil. Like all of Fiber's strings, those
+// that it gives are valid only during the request.
+func Context[C Ctx](r *http.Request) C {
+	c, _ := r.Context().Value(contextKey{}).(C)
+	return c
+}
+
+var (
+	errAbandoned = errors.New("idemfiber: a timeout has given up on the handler")
+	errAborted   = errors.New("idemfiber: the response was aborted")
+)
+
+// chain is the handlers that follow the middleware, for one request.
+type chain struct {
+	c        Ctx
+	outerCtx context.Context // the user context, as the middleware found it
+	stream   *requestStream  // nil unless fasthttp streams the request's body
+
+	started   bool
+	abandoned bool // the handler may still be using c, so nothing else may
+}
+
+func (ch *chain) serve(e *idemhttp.Endpoint) (err error) {
+	r := newRequest(context.WithValue(ch.outerCtx, contextKey{}, ch.c), ch.c)
+	ch.stream, _ = r.Body.(*requestStream)
+	w := newHeldResponse(ch.c.Response())
+	defer func() {
+		panicked := recover()
+		if panicked == http.ErrAbortHandler { //nolint:errorlint // net/http compares it in this way too
+			panicked, err = nil, errAborted // fasthttp recovers no panic
+		}
+		if !ch.abandoned {
+			ch.respond(w, err != nil || panicked != nil)
+		}
+		if panicked != nil {
+			panic(panicked)
+		}
+	}()
+	return e.Serve(w, r, ch.run)
+}
+
+// respond leaves the response of failed work to the ErrorHandler, and otherwise makes it that of the endpoint.
+func (ch *chain) respond(w *heldResponse, failed bool) {
+	response := ch.c.Response()
+	if failed {
+		retractSuccess(response)
+	} else {
+		w.copyTo(response)
+	}
+	if ch.stream != nil && !ch.stream.ended {
+		response.SetConnectionClose() // old fasthttp would take the rest of the body for the next request
+	}
+}
+
+// run is the endpoint's handler. r has the context of the work.
+func (ch *chain) run(w http.ResponseWriter, r *http.Request) error {
+	if ch.started {
+		return idemhttp.ErrCannotRepeat
+	}
+	ch.started = true
+	if ch.stream != nil {
+		ch.c.Request().SetBodyStream(r.Body, int(r.ContentLength))
+	}
+	removeRange(&ch.c.Request().Header)
+	if err := ch.next(r.Context()); err != nil {
+		return err
+	}
+	return writeResponse(w, ch.c.Response())
+}
+
+// next calls the handlers with the context of the work.
+func (ch *chain) next(workCtx context.Context) (err error) {
+	restore := enter(ch.c, workCtx)
+	defer func() {
+		// A timeout further out ends the outer context, and then the handler itself has returned.
+		ch.abandoned = isAbandoned(ch.c) && (err != nil || ch.outerCtx.Err() == nil)
+		if ch.abandoned { // the handler keeps the work's context, or its late writes would commit alone
+			err = cmp.Or(err, errAbandoned)
+			return
+		}
+		restore()
+	}()
+	return ch.c.Next()
+}

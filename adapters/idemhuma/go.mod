@@ -1,0 +1,13 @@
+module github.com/idem-go/idem/adapters/idemhuma
+
+go 1.26.0
+
+require (
+	github.com/danielgtaylor/huma/v2 v2.40.0
+	github.com/idem-go/idem v0.0.0-20261229001442-2ac36a072db0
+	github.com/stretchr/testify v1.12.1
+)
+
+require go.yaml.in/yaml/v3 v3.0.5 // indirect
+
+replace github.com/idem-go/idem => ../..
