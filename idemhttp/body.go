@@ -15,9 +15,8 @@ import (
 // readBody reads the whole body, and notices if there was more of it before: all
 // bodies would look alike if middleware further out had read them.
 func readBody(w http.ResponseWriter, r *http.Request, limit int64) (chunks, error) {
-	tooLarge := bodyTooLarge.saying(fmt.Sprintf("At most %d bytes are allowed", limit))
 	if r.ContentLength > limit {
-		return nil, tooLarge
+		return nil, bodyOver(limit)
 	}
 	var body chunks
 	if r.Body != nil {
@@ -25,7 +24,7 @@ func readBody(w http.ResponseWriter, r *http.Request, limit int64) (chunks, erro
 		var over *http.MaxBytesError
 		body, err = readChunks(http.MaxBytesReader(w, r.Body, limit))
 		if errors.As(err, &over) {
-			return nil, tooLarge
+			return nil, bodyOver(limit)
 		}
 		if errors.Is(err, http.ErrBodyReadAfterClose) {
 			return nil, bodyConsumed.because(err)
@@ -41,12 +40,16 @@ func readBody(w http.ResponseWriter, r *http.Request, limit int64) (chunks, erro
 	return body, nil
 }
 
+func bodyOver(limit int64) Problem {
+	return bodyTooLarge.saying(fmt.Sprintf("At most %d bytes are allowed", limit))
+}
+
 // isWhole reports whether body, which is what could be read, is all that the client sent.
 func isWhole(r *http.Request, body chunks) bool {
-	mediaType, boundary := contentType(r)
-	switch {
-	case r.ContentLength > 0 && body.size() >= r.ContentLength:
+	if r.ContentLength > 0 && body.size() >= r.ContentLength {
 		return true
+	}
+	switch mediaType, boundary := contentType(r); {
 	case r.MultipartForm != nil:
 		return holdsMultipartForm(body.joined(), boundary, r.MultipartForm)
 	case r.PostForm != nil && mediaType == urlEncodedForm && r.ContentLength != 0:

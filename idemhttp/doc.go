@@ -1,7 +1,8 @@
 // Package idemhttp runs an HTTP endpoint once for each Idempotency-Key. A client that
 // gets no response sends its request again, with the same key, and gets the stored
-// response. Under gin and echo, use it through the packages idemgin and idemecho.
-// Don't give it to fiber's adaptor.HTTPMiddleware, which runs the handler after the commit.
+// response. Under a framework, use it through a package: idemgin for gin, idemecho for echo v4,
+// idemecho5 for echo v5, idemfiber for Fiber, and idemhuma for Huma.
+// Don't give it to Fiber's adaptor.HTTPMiddleware, which runs the handler after the commit.
 //
 //	endpoint, err := idemhttp.New(runner, "create-payment", idemhttp.Policy{Scope: user})
 //	…

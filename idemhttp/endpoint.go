@@ -61,8 +61,9 @@ func (e *Endpoint) Handler(next http.Handler) http.Handler {
 	})
 }
 
-// Serve is [Endpoint.Handler] for frameworks whose handlers return errors. The packages idemgin and
-// idemecho are built on it. For requests that change nothing, next gets w and r themselves.
+// Serve is [Endpoint.Handler] for frameworks whose handlers return errors. The packages idemgin,
+// idemecho, idemecho5, idemfiber and idemhuma are built on it. For requests that change nothing,
+// next gets w and r themselves.
 //
 // If next has written a status, that decides, unless it returns [ErrIncompleteResponse]. If it
 // returns an error without a status, its work is rolled back and Serve writes nothing: the caller

@@ -28,6 +28,10 @@ func (e *Endpoint) fingerprint(r *http.Request, body chunks) idemstore.Fingerpri
 }
 
 func (e *Endpoint) orderedFingerprint(r *http.Request, body chunks) idemstore.Fingerprint {
+	// Most bodies are one chunk that counts as it is: a content type without parameters has no boundary.
+	if len(body) == 1 && e.policy.Fingerprint == nil && !strings.Contains(r.Header.Get("Content-Type"), ";") {
+		return idemstore.NewFingerprint(defaultVersion, []byte(r.Method), []byte(targetOf(r)), body[0])
+	}
 	version, same := e.comparedBody(r, body, wholeBody)
 	return newFingerprint(version, whole([]byte(r.Method)), whole([]byte(targetOf(r))), same)
 }

@@ -71,7 +71,7 @@ type Policy struct {
 	// Observe is called for each request that isn't a GET, HEAD, OPTIONS or TRACE, after
 	// it was answered. It is there for metrics. The reason of an event is that of its
 	// [Problem], the status of a handler that failed, "error" or "panic". The reason "error" means
-	// that the handler left an error for gin or echo to render. The event's ID is the key: log it,
+	// that the handler left an error for its framework to render. The event's ID is the key: log it,
 	// but don't make it a label.
 	//
 	// The result is handled, skipped for a duplicate, returned if the client should retry, or rejected.

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/textproto"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -40,12 +41,15 @@ var notStored = map[string]bool{
 
 func isStored(name string) bool { return !notStored[http.CanonicalHeaderKey(name)] }
 
+// statusPrefix is how a stored response begins.
+const statusPrefix = "HTTP/1.1 "
+
 // encode returns the response as it is stored: an HTTP message, which people can read too. A
 // future format must begin with another byte. A header that was removed is stored with an
 // empty value, and an empty value as one space.
 func (resp *response) encode() []byte {
 	var out bytes.Buffer
-	fmt.Fprintf(&out, "HTTP/1.1 %d \r\n", resp.status)
+	out.WriteString(statusPrefix + strconv.Itoa(resp.status) + " \r\n")
 	for _, name := range slices.Sorted(maps.Keys(resp.header)) {
 		if !isStored(name) || !isToken(name) {
 			continue
@@ -67,8 +71,13 @@ var newlineToSpace = strings.NewReplacer("\r", " ", "\n", " ")
 
 // isToken reports whether net/http sends a header of that name.
 func isToken(name string) bool {
-	const tokenBytes = "!#$%&'*+-.^_`|~0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
-	return name != "" && strings.TrimLeft(name, tokenBytes) == ""
+	for _, r := range name {
+		alphanumeric := 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9'
+		if !alphanumeric && !strings.ContainsRune("!#$%&'*+-.^_`|~", r) {
+			return false
+		}
+	}
+	return name != ""
 }
 
 // decode is the reverse of encode. It takes any bytes in a header, as net/http does when
@@ -76,10 +85,11 @@ func isToken(name string) bool {
 func decode(stored []byte) (*response, error) {
 	head, body, _ := bytes.Cut(stored, []byte("\r\n\r\n"))
 	lines := strings.Split(string(head), "\r\n")
-	resp := &response{header: make(http.Header), body: body}
-	if _, err := fmt.Sscanf(lines[0], "HTTP/1.1 %d", &resp.status); err != nil {
+	status, ok := statusOf(lines[0])
+	if !ok {
 		return nil, fmt.Errorf("idemhttp: the stored response begins with %.20q, which is no known format", lines[0])
 	}
+	resp := &response{status: status, header: make(http.Header), body: body}
 	for _, line := range lines[1:] {
 		if name, value, _ := strings.Cut(line, ": "); isStored(name) { // older records may have a set-cookie
 			resp.header[name] = append(resp.header[name], value)
@@ -94,4 +104,17 @@ func decode(stored []byte) (*response, error) {
 		}
 	}
 	return resp, nil
+}
+
+// statusOf reads the first line of a stored response. Sscanf is slow, so it gets only the lines
+// that encode doesn't write.
+func statusOf(line string) (int, bool) {
+	if code, ok := strings.CutPrefix(line, statusPrefix); ok {
+		if status, err := strconv.Atoi(strings.TrimSuffix(code, " ")); err == nil {
+			return status, true
+		}
+	}
+	var status int
+	_, err := fmt.Sscanf(line, statusPrefix+"%d", &status)
+	return status, err == nil
 }

@@ -87,8 +87,8 @@ func (x *exchange) callHandler(ctx context.Context) {
 		x.call.unrendered = true
 	case ctx.Err() == nil && !x.isGRPC():
 		x.warnOnce("the handler wrote nothing, which counts as 200 and commits its work; " +
-			"write a status; under gin or echo use idemgin or idemecho, and under fiber don't use adaptor.HTTPMiddleware, " +
-			"which runs the handler after the commit")
+			"write a status; use idemgin for gin, idemecho for echo v4, idemecho5 for echo v5, idemhuma for Huma, " +
+			"and idemfiber for Fiber in place of adaptor.HTTPMiddleware, which runs the handler after the commit")
 	}
 }
 

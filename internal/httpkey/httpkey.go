@@ -34,10 +34,16 @@ func Parse(value string) (key string, ok bool) {
 	if len(value) > maxKeyHeader {
 		return "", false
 	}
-	match := keyPattern.FindStringSubmatch(value)
-	if match == nil {
-		return "", false
+	key = value
+	if strings.ContainsFunc(value, isSpecial) { // most keys are plain, and keyPattern is slow
+		match := keyPattern.FindStringSubmatch(value)
+		if match == nil {
+			return "", false
+		}
+		key = unescape.Replace(match[1]) + match[2]
 	}
-	key = unescape.Replace(match[1]) + match[2]
 	return key, strings.TrimSpace(key) != "" && len(key) <= Max
 }
+
+// isSpecial reports whether unquotedKey excludes r.
+func isSpecial(r rune) bool { return r == '"' || r == ',' || r == ';' || r < 0x20 || r == 0x7f }
