@@ -25,7 +25,7 @@ packages-with = $(sort $(dir $(shell grep -rl --include='*_test.go' --exclude-di
 
 .PHONY: help
 help: ## list the targets
-	@sed -n 's/^\([a-z][a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
+	@sed -n 's/^\([a-z][a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 22
 
 ## Tests
 
@@ -110,6 +110,11 @@ OLDEST_GO := go1.24.13
 .PHONY: test-oldest-go
 test-oldest-go: ## build and test the root module with the oldest Go that it supports, with -short
 	GOWORK=off GOTOOLCHAIN=$(OLDEST_GO) go test -count=1 -vet=off -short $(TESTFLAGS) $(or $(PACKAGES),./...)
+
+# In the workspace, Fiber v3 raises fasthttp far above the version that v2 comes with.
+.PHONY: test-oldest-fasthttp
+test-oldest-fasthttp: ## test idemfiber on Fiber v2's own fasthttp
+	GOWORK=off go test -C adapters/idemfiber -count=1 -vet=off $(TESTFLAGS) .
 
 # A workspace tests one set of versions that nobody imports.
 .PHONY: alone

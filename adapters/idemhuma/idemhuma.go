@@ -1,6 +1,6 @@
 // Package idemhuma runs operations of Huma once for each Idempotency-Key, with an [idemhttp.Endpoint].
 // Use it in place of middleware on Huma's router, which would replay a response before Huma's own
-// middleware has authenticated the caller. It works on each of Huma's routers.
+// middleware has authenticated the caller.
 package idemhuma
 
 import (
