@@ -16,6 +16,12 @@
 //
 // In v2, use timeout.NewWithContext. timeout.New drops the handler's error, so failed work commits.
 //
+// # Streamed requests
+//
+// With StreamRequestBody, middleware further out must not read the stream, not even through c.FormValue.
+// fasthttp 1.51 takes a chunked stream that breaks off between two chunks for complete, so upgrade fasthttp
+// if you stream.
+//
 // # Responses
 //
 // A response that is a stream is read to its end before the commit, and held in memory. v3's c.End answers
@@ -45,7 +51,8 @@ type Ctx interface {
 }
 
 // Middleware runs the rest of the chain once for each key, and replays its response to duplicates. C is
-// fiber.Ctx in v3, and *fiber.Ctx in v2. Register it after recovery, compression and authentication.
+// fiber.Ctx in v3, and *fiber.Ctx in v2. Register it last: what other middleware does inside it counts as
+// the handler's, so its headers are replayed, and the logger hides the handler's error.
 //
 // If the chain returns nil, its status decides: 2xx and 3xx commit, and others roll back. An error or a
 // panic rolls back, and goes on to the middleware further out and to the ErrorHandler. The client then
@@ -57,7 +64,8 @@ func Middleware[C Ctx](e *idemhttp.Endpoint) func(C) error {
 		panic("idemfiber: the endpoint is nil")
 	}
 	return func(c C) error {
-		if header := &c.Request().Header; header.IsGet() || header.IsHead() || header.IsOptions() || header.IsTrace() {
+		switch methodOf(c) {
+		case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace:
 			return c.Next()
 		}
 		ch := &chain{c: c, outerCtx: userContext(c)}
@@ -142,13 +150,14 @@ func (ch *chain) run(w http.ResponseWriter, r *http.Request) error {
 func (ch *chain) next(workCtx context.Context) (err error) {
 	restore := enter(ch.c, workCtx)
 	defer func() {
-		// A timeout further out ends the outer context, and then the handler itself has returned.
-		ch.abandoned = isAbandoned(ch.c) && (err != nil || ch.outerCtx.Err() == nil)
-		if ch.abandoned { // the handler keeps the work's context, or its late writes would commit alone
-			err = cmp.Or(err, errAbandoned)
+		if !isAbandoned(ch.c) { // or else the handler keeps the work's context, so that no late write commits alone
+			restore()
 			return
 		}
-		restore()
+		// A timeout further out ends the outer context, and then the handler itself has returned.
+		if ch.abandoned = err != nil || ch.outerCtx.Err() == nil; ch.abandoned {
+			err = cmp.Or(err, errAbandoned)
+		}
 	}()
 	return ch.c.Next()
 }

@@ -169,16 +169,41 @@ func TestHeadersKeepTheirSpelling(t *testing.T) {
 	assert.EqualValues(t, 1, s.payments.Load())
 }
 
-func TestTheDefaultContentTypeIsStored(t *testing.T) {
-	db := idemtest.NewDB()
-	(&service{runner: db}).start(t, func(c *fiber.Ctx) error { return c.SendString("<html>") }).post()
+// serveOnNetHTTP sends the request of service.post to a handler that writes only 201.
+func serveOnNetHTTP(t *testing.T, db *idemtest.DB) *httptest.ResponseRecorder {
 	endpoint, err := idemhttp.New(db, "pay", idemhttp.Policy{Scope: func(*http.Request) string { return "ann" }})
 	require.NoError(t, err)
 	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/payments?a=1", strings.NewReader("{}"))
 	r.Header.Set("Idempotency-Key", "k1")
-	endpoint.Handler(http.NotFoundHandler()).ServeHTTP(w, r)
+	endpoint.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusCreated) })).ServeHTTP(w, r)
+	return w
+}
+
+func TestTheDefaultContentTypeIsStored(t *testing.T) {
+	db := idemtest.NewDB()
+	(&service{runner: db}).start(t, func(c *fiber.Ctx) error { return c.SendString("<html>") }).post()
+	w := serveOnNetHTTP(t, db)
 	assert.Equal(t, "<html>", w.Body.String())
 	assert.Equal(t, "text/plain; charset=utf-8", w.Header().Get("Content-Type"))
+}
+
+func TestAReplayWithoutAContentTypeKeepsTheOuterOne(t *testing.T) {
+	db := idemtest.NewDB()
+	serveOnNetHTTP(t, db)
+	s := (&service{runner: db, outer: func(c *fiber.Ctx) error { return c.Type("json").Next() }}).start(t, paid)
+	assert.Equal(t, "application/json", s.post().header.Get("Content-Type"))
+	assert.Zero(t, s.payments.Load())
+}
+
+func TestAnOverriddenMethodCounts(t *testing.T) {
+	s := (&service{outer: func(c *fiber.Ctx) error {
+		c.Method(c.Get("X-Method"))
+		return c.Next()
+	}}).start(t, paid)
+	for _, want := range []string{"", "true"} {
+		assert.Equal(t, want, s.send(http.MethodGet, nil, "X-Method", "POST").header.Get("Idempotent-Replayed"))
+	}
+	assert.Equal(t, 422, s.send(http.MethodGet, nil, "X-Method", "DELETE").status)
 }
 
 func TestRestartRoutingStoresTheRealBody(t *testing.T) {

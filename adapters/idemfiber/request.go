@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"github.com/valyala/fasthttp"
 )
@@ -14,7 +15,7 @@ import (
 func newRequest(ctx context.Context, c Ctx) *http.Request {
 	req, conn := c.Request(), requestCtx(c)
 	r := (&http.Request{
-		Method:        string(req.Header.Method()),
+		Method:        strings.Clone(methodOf(c)),
 		RequestURI:    string(req.Header.RequestURI()),
 		URL:           &url.URL{Path: string(req.URI().Path()), RawQuery: string(req.URI().QueryString())},
 		Proto:         string(req.Header.Protocol()),
@@ -30,7 +31,7 @@ func newRequest(ctx context.Context, c Ctx) *http.Request {
 
 	switch boundary := req.Header.MultipartFormBoundary(); {
 	case req.IsBodyStream():
-		r.Body = &requestStream{req: req}
+		r.Body = &requestStream{req: req, length: r.ContentLength, isForm: len(boundary) > 0}
 	case len(boundary) > 0:
 		r.Body = &sortedForm{req: req, boundary: string(boundary), length: &r.ContentLength}
 	default:
@@ -48,8 +49,11 @@ func removeRange(header *fasthttp.RequestHeader) {
 
 // requestStream is a body that fasthttp hasn't read yet. The endpoint reads no more of it than its limit.
 type requestStream struct {
-	req   *fasthttp.Request
-	ended bool
+	req    *fasthttp.Request
+	length int64 // -1 if it is unknown
+	isForm bool
+	read   int64
+	ended  bool
 }
 
 func (s *requestStream) Read(p []byte) (int, error) {
@@ -57,11 +61,18 @@ func (s *requestStream) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n, err := s.req.BodyStream().Read(p)
-	if err == io.EOF {
-		s.ended = true
-		_ = s.req.CloseBodyStream() // in old fasthttp, a further read would wait for another chunk
+	s.read += int64(n)
+	switch {
+	case err != io.EOF:
+		return n, err
+	case s.read == 0 && s.isForm: // middleware has parsed it
+		return n, http.ErrBodyReadAfterClose
+	case s.read > 0 && s.read < s.length:
+		return n, io.ErrUnexpectedEOF
 	}
-	return n, err
+	s.ended = true
+	_ = s.req.CloseBodyStream() // in old fasthttp, a further read would wait for another chunk
+	return n, io.EOF
 }
 
 func (*requestStream) Close() error { return nil }

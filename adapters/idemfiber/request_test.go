@@ -2,9 +2,11 @@ package idemfiber_test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"mime/multipart"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -102,6 +104,27 @@ func TestAStreamedBodyStaysAStream(t *testing.T) {
 		assert.Equal(t, 422, s.send(http.MethodPost, body(text+"y")).status)
 		assert.EqualValues(t, 1, s.payments.Load())
 	}
+}
+
+func TestAStreamedFormThatMiddlewareHasReadIsNoEmptyOne(t *testing.T) {
+	s := (&service{config: fiber.Config{StreamRequestBody: true}, outer: func(c *fiber.Ctx) error {
+		c.FormValue("csrf")
+		return c.Next()
+	}}).start(t, func(c *fiber.Ctx) error { return c.SendString(c.FormValue("a")) })
+	body, contentType := form(t, "500", nil)
+	got := s.send(http.MethodPost, io.MultiReader(body), "Content-Type", contentType)
+	assert.Regexp(t, "^500$|"+idemhttp.TypeBodyConsumed, got.body) // the newest fasthttp keeps the form
+}
+
+func TestAStreamedBodyThatBreaksOffIsTheClientsFault(t *testing.T) {
+	s := (&service{config: fiber.Config{StreamRequestBody: true}}).start(t, paid)
+	conn, err := net.Dial("tcp", s.address)
+	require.NoError(t, err)
+	defer conn.Close()
+	_, err = fmt.Fprint(conn, "POST / HTTP/1.1\r\nHost: a\r\nIdempotency-Key: k1\r\nContent-Length: 20000\r\n\r\n", strings.Repeat("x", 10_000))
+	require.NoError(t, errors.Join(err, conn.(*net.TCPConn).CloseWrite()))
+	answer, _ := io.ReadAll(conn)
+	assert.Contains(t, string(answer), idemhttp.TypeBodyUnreadable)
 }
 
 func TestAnUnreadBodyIsNotTheNextRequest(t *testing.T) {

@@ -96,7 +96,7 @@ func (w *heldResponse) copyTo(response *fasthttp.Response) {
 	current := make(http.Header)
 	readHeader(response, current)
 	for name, values := range current {
-		if !slices.Equal(values, w.header[name]) {
+		if held, ok := w.header[name]; !slices.Equal(values, held) && (ok || name != fasthttp.HeaderContentType) {
 			response.Header.Del(name)
 		}
 	}

@@ -47,6 +47,13 @@ func requestCtx(c Ctx) *fasthttp.RequestCtx {
 	return c.(ctxV3).RequestCtx()
 }
 
+// methodOf returns the method by which Fiber routes, which middleware may have overridden.
+func methodOf(c Ctx) string {
+	return c.(interface {
+		Method(override ...string) string
+	}).Method()
+}
+
 // isAbandoned reports whether v3's timeout middleware has answered the request.
 func isAbandoned(c Ctx) bool {
 	v3, ok := c.(interface{ IsAbandoned() bool })

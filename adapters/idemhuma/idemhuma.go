@@ -22,7 +22,11 @@ import (
 //
 // The endpoint reads the body before Huma does. So Policy.MaxBody applies beside the operation's
 // MaxBodyBytes, and a body that outlasts BodyReadTimeout gets 400 "body-unreadable". On Fiber v2 with
-// StreamRequestBody, multipart forms need DisablePreParseMultipartForm.
+// StreamRequestBody, multipart forms need DisablePreParseMultipartForm. Middleware that shortens the body
+// must correct the header Content-Length.
+//
+// Huma shows only the path that is left after http.StripPrefix. So if one API is mounted under several prefixes,
+// make the prefix a part of the scope. A key that idemhttp has stored outside of StripPrefix gets 422 here.
 //
 // Responses are buffered, except for GET. So behind Middleware an operation can't stream, and a router's
 // Unwrap function panics, since its writer would answer before the commit.
@@ -37,16 +41,37 @@ func Middleware(e *idemhttp.Endpoint) func(huma.Context, func(huma.Context)) {
 			return
 		}
 		w := &responseWriter{ctx: ctx, header: make(http.Header)}
-		_ = e.Serve(w, newRequest(ctx), func(w http.ResponseWriter, r *http.Request) error { // Serve answers for this error
-			work := workContext{humago.NewContext(ctx.Operation(), r, w), ctx}
-			next(work)
-			if work.Status() == statusClientGone {
-				return idemhttp.ErrIncompleteResponse
-			}
-			return nil
-		})
+		// Serve answers for the error of operate.
+		_ = e.Serve(w, newRequest(ctx), func(w http.ResponseWriter, r *http.Request) error { return operate(next, ctx, w, r) })
 		w.sendHeader() // those that were set after the status, which gin and Fiber still accept
 	}
+}
+
+// operate calls next with the writer and the request of the work.
+func operate(next func(huma.Context), router huma.Context, w http.ResponseWriter, r *http.Request) error {
+	watched := &watchedWriter{ResponseWriter: w}
+	defer func() {
+		if watched.failed { // Huma panics if the endpoint refuses a response, and the endpoint reports that itself
+			_ = recover()
+		}
+	}()
+	work := workContext{humago.NewContext(router.Operation(), r, watched), router}
+	next(work)
+	if work.Status() == statusClientGone {
+		return idemhttp.ErrIncompleteResponse
+	}
+	return nil
+}
+
+type watchedWriter struct {
+	http.ResponseWriter
+	failed bool
+}
+
+func (w *watchedWriter) Write(p []byte) (int, error) {
+	n, err := w.ResponseWriter.Write(p)
+	w.failed = w.failed || err != nil
+	return n, err
 }
 
 // statusClientGone is what Huma sets after a success whose body it couldn't write, if the client has gone.

@@ -1,12 +1,16 @@
 package idemhuma_test
 
 import (
+	"bytes"
+	"compress/gzip"
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"math"
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -159,6 +163,26 @@ func TestAResponseThatCannotBeEncodedRollsBack(t *testing.T) {
 	s.then = func(r *receipt) { r.Body.Fee = math.NaN(); hangUp() }
 	assert.Equal(t, 500, s.send(newRequest(valid).WithContext(ctx)).Code)
 	assert.Zero(t, s.payments)
+}
+
+func TestAResponseThatIsTooLargeFailsWithoutAPanic(t *testing.T) {
+	s := newService(t)
+	s.use(s.once).then = func(r *receipt) { r.Body.Account = strings.Repeat("x", 2<<20) }
+	assert.Contains(t, s.send(newRequest(valid)).Body.String(), idemhttp.TypeFailed)
+	assert.Zero(t, s.payments)
+}
+
+func TestAShortBodyMayHaveBeenDecompressed(t *testing.T) {
+	var compressed bytes.Buffer
+	w := gzip.NewWriter(&compressed)
+	_, err := io.WriteString(w, valid)
+	require.NoError(t, errors.Join(err, w.Close()))
+	r := newRequest("")
+	r.Header.Set("Content-Length", strconv.Itoa(compressed.Len()))
+	r.Body, err = gzip.NewReader(&compressed)
+	require.NoError(t, err)
+	s := newService(t)
+	assert.Equal(t, 200, s.use(s.once).send(r).Code)
 }
 
 func TestABodyThatMiddlewareHasReadIsRefused(t *testing.T) {

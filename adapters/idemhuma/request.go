@@ -2,6 +2,7 @@ package idemhuma
 
 import (
 	"bytes"
+	"compress/gzip"
 	"io"
 	"net/http"
 	"strconv"
@@ -37,8 +38,11 @@ func newRequest(ctx huma.Context) *http.Request {
 
 // contentLength lets the endpoint notice a body that middleware has read.
 func contentLength(header http.Header, body io.Reader) int64 {
-	if whole, ok := body.(*bytes.Reader); ok { // Fiber has decompressed it, or has written a form anew
-		return whole.Size()
+	switch body := body.(type) {
+	case *bytes.Reader: // Fiber may have decompressed it, or written a form anew
+		return body.Size()
+	case *gzip.Reader:
+		return -1
 	}
 	if body == http.NoBody {
 		return 0
