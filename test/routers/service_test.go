@@ -4,22 +4,22 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"net/http"
 	"sync/atomic"
 	"testing"
 
 	"github.com/gin-gonic/gin"
 	"github.com/go-chi/chi/v5"
+	fiber2 "github.com/gofiber/fiber/v2"
 	"github.com/jackc/pgx/v5/pgxpool"
 	_ "github.com/jackc/pgx/v5/stdlib" // for testkit
-	"github.com/labstack/echo/v4"
-	"github.com/labstack/echo/v4/middleware"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/idem-go/idem/adapters/idemecho"
 	"github.com/idem-go/idem/adapters/idemgin"
 	"github.com/idem-go/idem/idemhttp"
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
 	"github.com/idem-go/idem/internal/testkit"
 )
@@ -36,18 +36,45 @@ func openDatabase(t *testing.T) (*pgxpool.Pool, *pgstore.Store) {
 	return pool, store
 }
 
+// insertPayment adds a payment of the test. With commitFails it breaks a deferred constraint.
+func insertPayment(ctx context.Context, t *testing.T, pool *pgxpool.Pool, commitFails bool) error {
+	_, err := pgstore.DB(ctx, pool).Exec(ctx, "INSERT INTO payments VALUES ($1, CASE WHEN $2 THEN 1 END)", t.Name(), commitFails)
+	return err
+}
+
+// paymentsOf counts the test's committed payments.
+func paymentsOf(t *testing.T, pool *pgxpool.Pool) (n int) {
+	assert.NoError(t, pool.QueryRow(t.Context(), "SELECT count(*) FROM payments WHERE test = $1", t.Name()).Scan(&n))
+	return n
+}
+
+// endpointFor returns a silent endpoint, which by default takes each request for one of the same user.
+func endpointFor(t *testing.T, runner idemstore.Runner, name string, policy idemhttp.Policy) *idemhttp.Endpoint {
+	if policy.Scope == nil {
+		policy.Scope = func(*http.Request) string { return "ann" }
+	}
+	policy.Logger = slog.New(slog.DiscardHandler)
+	endpoint, err := idemhttp.New(runner, name, policy)
+	require.NoError(t, err)
+	return endpoint
+}
+
 // service inserts a payment, and then ends as its test case says.
 type service struct {
 	testCase
 	t     *testing.T
 	pool  *pgxpool.Pool
+	work  func(context.Context) error // if set, it replaces the INSERT
 	calls atomic.Int64
 }
 
 func (s *service) pay(ctx context.Context) {
 	s.calls.Add(1)
-	_, err := pgstore.DB(ctx, s.pool).Exec(ctx, "INSERT INTO payments VALUES ($1, CASE WHEN $2 THEN 1 END)", s.t.Name(), s.commitFails)
-	assert.NoError(s.t, err)
+	if s.work != nil {
+		assert.NoError(s.t, s.work(ctx))
+		return
+	}
+	assert.NoError(s.t, insertPayment(ctx, s.t, s.pool, s.commitFails))
 }
 
 func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -66,53 +93,55 @@ func recovery(next http.Handler) http.Handler {
 	})
 }
 
-// routers return nil for a case that they can't express.
-var routers = map[string]func(*service, *idemhttp.Endpoint) http.Handler{
-	"ServeMux": func(s *service, endpoint *idemhttp.Endpoint) http.Handler {
+// routerFunc puts a service behind an endpoint. It returns nil for a case that it can't express.
+type routerFunc func(*service, *idemhttp.Endpoint) server
+
+var routers = map[string]routerFunc{
+	"ServeMux": func(s *service, endpoint *idemhttp.Endpoint) server {
 		if s.std == nil {
 			return nil
 		}
 		mux := http.NewServeMux()
-		mux.Handle("POST /payments", endpoint.Handler(s))
-		return recovery(mux)
+		mux.Handle("POST "+paymentsPath, endpoint.Handler(s))
+		return onNetHTTP(recovery(mux))
 	},
-	"chi": func(s *service, endpoint *idemhttp.Endpoint) http.Handler {
+	"chi": func(s *service, endpoint *idemhttp.Endpoint) server {
 		if s.std == nil {
 			return nil
 		}
 		router := chi.NewRouter()
 		router.Use(recovery)
-		router.With(endpoint.Handler).Post("/payments", s.ServeHTTP)
-		return router
+		router.With(endpoint.Handler).Post(paymentsPath, s.ServeHTTP)
+		return onNetHTTP(router)
 	},
-	"gin": func(s *service, endpoint *idemhttp.Endpoint) http.Handler {
+	"gin": func(s *service, endpoint *idemhttp.Endpoint) server {
 		return ginRouter(s, endpoint, func(c *gin.Context) context.Context { return c.Request.Context() })
 	},
-	"gin, c as context": func(s *service, endpoint *idemhttp.Endpoint) http.Handler {
+	"gin, c as context": func(s *service, endpoint *idemhttp.Endpoint) server {
 		return ginRouter(s, endpoint, func(c *gin.Context) context.Context { return c })
 	},
-	"echo": func(s *service, endpoint *idemhttp.Endpoint) http.Handler {
-		if s.echo == nil {
-			return nil
-		}
-		router := echo.New()
-		router.Logger.SetOutput(io.Discard)
-		router.HTTPErrorHandler = func(err error, c echo.Context) {
-			if errors.Is(err, errDeclined) {
-				_ = c.String(http.StatusPaymentRequired, "declined")
-			}
-		}
-		router.Pre(idemecho.EnsureResponse)
-		router.Use(middleware.Recover())
-		router.POST("/payments", func(c echo.Context) error {
-			s.pay(c.Request().Context())
-			return s.echo(c)
-		}, idemecho.Middleware(endpoint))
-		return router
-	},
+	"echo v4": echo4Router,
+	"echo v5": echo5Router,
+
+	"Fiber v2, UserContext": fiber2Router((*fiber2.Ctx).UserContext),
+	"Fiber v2, Context":     fiber2Router(func(c *fiber2.Ctx) context.Context { return c.Context() }),
+	"Fiber v3, Context":     fiber3Router(fiber3Contexts["Context"]),
+	"Fiber v3, c":           fiber3Router(fiber3Contexts["c"]),
+	"Fiber v3, RequestCtx":  fiber3Router(fiber3Contexts["RequestCtx"]),
+
+	"Huma on ServeMux": humaRouter(humaOnServeMux),
+	"Huma on chi":      humaRouter(humaOnChi),
+	"Huma on gin":      humaRouter(humaOnGin),
+	"Huma on echo v4":  humaRouter(humaOnEcho4),
+	"Huma on echo v5":  humaRouter(humaOnEcho5),
+	"Huma on Fiber v2": humaRouter(humaOnFiber2),
+	"Huma on Fiber v3": humaRouter(humaOnFiber3),
 }
 
-func ginRouter(s *service, endpoint *idemhttp.Endpoint, contextOf func(*gin.Context) context.Context) http.Handler {
+// frameworks are the routers that stand for idemfiber, idemecho5 and idemhuma in the longer tests.
+var frameworks = []string{"Fiber v2, UserContext", "Fiber v3, Context", "echo v5", "Huma on ServeMux", "Huma on Fiber v3"}
+
+func ginRouter(s *service, endpoint *idemhttp.Endpoint, contextOf func(*gin.Context) context.Context) server {
 	if s.gin == nil {
 		return nil
 	}
@@ -124,9 +153,9 @@ func ginRouter(s *service, endpoint *idemhttp.Endpoint, contextOf func(*gin.Cont
 			c.String(http.StatusPaymentRequired, "declined")
 		}
 	})
-	router.POST("/payments", idemgin.Middleware(endpoint), func(c *gin.Context) {
+	router.POST(paymentsPath, idemgin.Middleware(endpoint), func(c *gin.Context) {
 		s.pay(contextOf(c))
 		s.gin(c)
 	})
-	return router
+	return onNetHTTP(router)
 }

@@ -1,0 +1,122 @@
+package routers
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+	"github.com/gofiber/fiber/v3/middleware/timeout"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/idem-go/idem/adapters/idemfiber"
+	"github.com/idem-go/idem/idemhttp"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/testkit"
+)
+
+func TestALateHandlerOfFiberDoesNotPayTwice(t *testing.T) {
+	pool, backends := openBackends(t)
+	for _, backendName := range []string{"pgstore", "sqlstore"} {
+		for contextName, contextOf := range fiber3Contexts {
+			for name, c := range map[string]struct{ inside, claimFirst bool }{
+				"inside": {inside: true}, "outside": {}, "outside ClaimFirst": {claimFirst: true},
+			} {
+				t.Run(backendName+"/"+contextName+"/"+name, func(t *testing.T) {
+					b := backends[backendName]
+					runner := b.inTx
+					if c.claimFirst {
+						runner = claimFirstOn(t, b.store)
+					}
+					url, finish := timeOut(t, runner, c.inside, func(c fiber.Ctx) error { return b.insert(contextOf(c), t) })
+					lateErr := finish()
+					paidLate := paymentsOf(t, pool) == 1
+					if c.inside {
+						require.Error(t, lateErr, "the late statement fails")
+					}
+					if c.claimFirst {
+						assert.Equal(t, contextName != "Context", paidLate, "only the work's own context ends with the timeout")
+					}
+					assert.Equal(t, reply{201, "paid", paidLate}, jsonPayment.send(t, url))
+					assert.Equal(t, 1, paymentsOf(t, pool))
+				})
+			}
+		}
+	}
+}
+
+func claimFirstOn(t *testing.T, store idemstore.Store) idemstore.Runner {
+	runner := &idemstore.ClaimFirst{Store: store, Lease: time.Hour, Logger: slog.New(slog.DiscardHandler)}
+	t.Cleanup(func() { assert.NoError(t, runner.Close(context.Background())) })
+	return runner
+}
+
+// timeOut sends a request that v3's timeout middleware answers, inside or outside idemfiber's, while the handler
+// is about to pay. finish lets the handler go on, and returns the error of pay when all has ended. Later
+// requests to the URL are in time.
+func timeOut(t *testing.T, runner idemstore.Runner, inside bool, pay fiber.Handler) (url string, finish func() error) {
+	expired, resume, finished := make(chan struct{}), make(chan struct{}), make(chan struct{})
+	hasExpired := func() bool { return expiring{expired: expired}.Err() != nil }
+	var lateErr error
+	handler := func(c fiber.Ctx) error {
+		if hasExpired() {
+			return errors.Join(pay(c), paid.fiber(c))
+		}
+		close(expired)
+		waitFor(t, resume)
+		if _, ok := runner.(*idemstore.ClaimFirst); ok && !inside {
+			waitFor(t, c.Context().Done()) // the work's context learns of the timeout in another goroutine
+		}
+		lateErr = pay(c)
+		return errors.Join(lateErr, paid.fiber(c))
+	}
+	withTimeout := func(next fiber.Handler) fiber.Handler {
+		timed := timeout.New(func(c fiber.Ctx) error {
+			defer close(finished)
+			return next(c)
+		}, timeout.Config{Timeout: time.Hour})
+		return func(c fiber.Ctx) error {
+			if hasExpired() {
+				return next(c)
+			}
+			c.SetContext(expiring{c.Context(), expired})
+			return timed(c)
+		}
+	}
+
+	app, serve := fiber3App(renderFiberError)
+	once := idemfiber.Middleware[fiber.Ctx](endpointFor(t, runner, t.Name(), idemhttp.Policy{Wait: testkit.Patience}))
+	if inside {
+		app.Post(paymentsPath, once, withTimeout(handler))
+	} else {
+		app.Post(paymentsPath, withTimeout(once), handler)
+	}
+	url = serve.start(t)
+	require.Equal(t, http.StatusServiceUnavailable, jsonPayment.send(t, url).status)
+	return url, func() error {
+		close(resume)
+		testkit.Receive(t, "the late handler ends", finished)
+		return lateErr
+	}
+}
+
+// expiring is a context whose deadline passes when a channel is closed, so that no clock decides the order.
+type expiring struct {
+	context.Context
+	expired <-chan struct{}
+}
+
+func (c expiring) Done() <-chan struct{} { return c.expired }
+
+func (c expiring) Err() error {
+	select {
+	case <-c.expired:
+		return context.DeadlineExceeded
+	default:
+		return nil
+	}
+}
