@@ -29,3 +29,7 @@ func Get[T any](ctx context.Context, key any) (value T, ok bool) {
 // ClaimFirstKey has a value of its own in each run of work under idemstore.ClaimFirst. By it,
 // idemhttp recognises work that can't be rolled back, however the Runner is wrapped.
 type ClaimFirstKey struct{}
+
+// DriverSessionKey has a value in work whose transaction a database's driver finds by a key of its own, and so
+// not through FallbackKey. mongostore sets it, and idemgin then refuses a *gin.Context that would hide that key.
+type DriverSessionKey struct{}

@@ -1,0 +1,44 @@
+// Package mongostore keeps claims and an outbox in MongoDB. [Store.InTx] commits a claim together with the
+// handler's writes and the events of an [Outbox]. A [Store] also serves the shared guard, Quarantine and
+// [idemstore.ClaimFirst].
+//
+// It needs a replica set or a sharded cluster, and the role readWrite. It writes to the primary with the write
+// concern majority, whatever the client's settings are, and ignores the client's registry and BSON options.
+//
+// # The handler's transaction
+//
+// The work's context carries the driver's session, so each call with that context is in the transaction. A call
+// with another context or session commits alone. That includes the contexts of gin, Fiber and fasthttp
+// themselves, in which the driver can't find the session.
+//
+//   - A write's error ends the transaction, so use an upsert where a key may exist.
+//   - Goroutines can't share the session, and the work must not end it or its transaction.
+//   - Some calls can't be in the transaction: those of another client, the creation of an index,
+//     EstimatedDocumentCount, and writes to a time series. Pass them mongo.NewSessionContext(ctx, nil).
+//   - Under a ClaimFirst inside the transaction, write nothing. A rollback would undo the write, and the retry
+//     skips that work.
+//
+// # Limits
+//
+//   - There are no batches and no ordered claims, and the command idem doesn't support MongoDB.
+//   - A stored result has at most 15 MiB.
+//   - Without [Store.Migrate], expired claims are never deleted. Without [Outbox.Migrate], the relay fails.
+//   - idem_claims may be sharded by its hashed _id. The server refuses to shard idem_outbox.
+//   - Drain the outbox before you copy it to another cluster. Events are numbered by the cluster's clock, and
+//     the other's may be behind.
+//   - Give the relay a client that isn't traced, since even an idle relay sends several queries a second.
+//   - The tests run on MongoDB 8.0. On 7.0 the relay reads ahead, and failovers and shards are untried. So are
+//     Atlas, DocumentDB, Cosmos DB and v1 of the driver.
+//
+// # Stored format
+//
+// A document of idem_claims has the binary fields _id, token, fingerprint and an optional result, the boolean
+// done, and the date expires_at, which has a TTL index.
+//
+// A document of idem_outbox has _id (an ObjectId), outbox, seq (a timestamp), created_at, id, topic, key, headers
+// (a list of name and value), body, size, lane (a hash of the key) and state (pending, retrying or parked). A failure
+// adds attempts, last_error and retry_at. A record's Seq is the timestamp's seconds<<31 | counter. The indexes are
+// (outbox, lane, seq, state, size), the unique (outbox, seq), and (outbox, state, seq) for failed events only.
+//
+// A document of idem_outbox_leases has the outbox's name as its _id, a token and expires_at.
+package mongostore

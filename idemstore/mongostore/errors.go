@@ -1,0 +1,48 @@
+package mongostore
+
+import (
+	"errors"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemstore/internal/errkind"
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+)
+
+var errStandalone = errkind.New(idem.ErrInvalidOption, "the server is standalone, so it has no transactions; "+
+	"start it with --replSet, and run rs.initiate()")
+
+// The server's codes.
+const (
+	badValue          = 2 // as for a hint of an index that is missing
+	unauthorized      = 13
+	illegalOperation  = 20
+	writeConflict     = 112
+	noSuchTransaction = 251
+)
+
+func hasCode(err error, code int) bool {
+	var server mongo.ServerError
+	return errors.As(err, &server) && server.HasErrorCode(code)
+}
+
+func isStandalone(err error) bool {
+	var server mongo.ServerError
+	return errors.As(err, &server) && server.HasErrorCodeWithMessage(illegalOperation, "Transaction numbers")
+}
+
+// isRolledBack reports whether the server or the driver says that the transaction has not committed, and may be
+// tried again.
+func isRolledBack(err error) bool {
+	var labeled mongo.LabeledError
+	return errors.As(err, &labeled) && labeled.HasErrorLabel("TransientTransactionError")
+}
+
+// isLost reports whether the transaction or its connection has gone. After a write's error that the work has
+// ignored, the transaction has gone as after a failover. So this is no conflict, whose retries are nearly free.
+func isLost(err error) bool {
+	return isRolledBack(err) && (hasCode(err, noSuchTransaction) || mongo.IsNetworkError(err)) || errors.Is(err, sqlcommon.ErrNoResponse)
+}
+
+func isConflict(err error) bool { return isRolledBack(err) && !isLost(err) }

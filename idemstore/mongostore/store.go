@@ -1,0 +1,150 @@
+package mongostore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
+	"github.com/idem-go/idem/internal/enclosing"
+)
+
+// Store keeps claims in the collection idem_claims. It is an [idemstore.Store], whose methods never take part in
+// their context's transaction. Any number of goroutines may use it.
+type Store struct {
+	claims collection
+	logger *slog.Logger
+	reruns int
+
+	warnedUnused atomic.Bool
+}
+
+var _ idemstore.Store = (*Store)(nil)
+
+// Option sets up a Store.
+type Option func(*Store)
+
+// WithCallTimeout bounds each of the store's own calls, but not those of the work. The default is 30 seconds.
+// Keep it longer than a failover, through which the driver repeats a commit.
+//
+// Under [Store.InTx], the claim, the commit and the rollback don't end with the caller's context. So in an
+// outage, each of them can keep Run for this long.
+func WithCallTimeout(d time.Duration) Option {
+	return func(s *Store) { s.claims.timeout = sqlcommon.Timeout(d) }
+}
+
+// WithLogger sets the logger for the store's warnings. The default is slog.Default().
+func WithLogger(logger *slog.Logger) Option { return func(s *Store) { s.logger = logger } }
+
+// WithReruns makes [Store.InTx] run the work again in a new transaction, up to n times, if it conflicts with
+// another. The default is 0. An inbox retries conflicts by itself, so this is for idemstore.Once and endpoints.
+//
+// The work must return the driver's error, wrapped with %w if at all. An http.Handler can't, so pass your handler
+// to Endpoint.Serve. Under gin and Fiber a handler can't run twice, and the client gets 503 in place of a rerun.
+// Effects outside the transaction happen again in each run.
+func WithReruns(n int) Option { return func(s *Store) { s.reruns = n } }
+
+// New returns a store in db. The work of [Store.InTx] may write to any database of db's client. New sends no
+// request: call [Store.Migrate] before the first use.
+func New(db *mongo.Database, opts ...Option) *Store {
+	s := &Store{claims: openCollection(db, "idem_claims")}
+	for _, opt := range opts {
+		opt(s)
+	}
+	return s
+}
+
+// Migrate creates the collection, and the index by which the server deletes expired claims. Any number of
+// replicas may call it at once, at every start. For a standalone server, the error wraps idem.ErrInvalidOption.
+func (s *Store) Migrate(ctx context.Context) error {
+	expiry := mongo.IndexModel{Keys: ascending("expires_at"), Options: options.Index().SetExpireAfterSeconds(0)}
+	return wrapError("migrate", s.claims.migrate(ctx, expiry))
+}
+
+// Claim writes c as running and reports whether it did.
+func (s *Store) Claim(ctx context.Context, c idemstore.Claim, lease time.Duration) (won bool, err error) {
+	if t := s.claims.transactionOf(ctx); t != nil && t.holds(s, c.ID) { // the server would wait for that transaction
+		return false, enclosing.ErrOwnClaim
+	}
+	err = s.claims.alone(ctx, func(ctx context.Context) error {
+		result, err := s.claims.UpdateOne(ctx, byID(c.ID), replaceIfFree(newClaim(c, false, nil, lease)), options.UpdateOne().SetUpsert(true))
+		won = err == nil && result.UpsertedCount+result.ModifiedCount > 0
+		return err
+	})
+	return won, wrapError("claim", err)
+}
+
+// Renew makes a running claim last for lease from now.
+func (s *Store) Renew(ctx context.Context, c idemstore.Claim, lease time.Duration) (bool, error) {
+	isRunning := bson.M{"$and": bson.A{hasToken(c), bson.M{"$not": "$done"}}}
+	stored, err := s.write(ctx, c.ID, replaceIfFree(newClaim(c, false, nil, lease), isRunning))
+	return err == nil && stored.Token == c.Token && !stored.Done, wrapError("renew", err)
+}
+
+// Complete makes c done for keep from now.
+func (s *Store) Complete(ctx context.Context, c idemstore.Claim, result []byte, keep time.Duration) error {
+	if err := checkResult(result); err != nil {
+		return err
+	}
+	stored, err := s.write(ctx, c.ID, replaceIfFree(newClaim(c, true, result, keep), hasToken(c)))
+	if err == nil && stored.Token != c.Token {
+		return idemstore.ErrLost
+	}
+	return wrapError("complete", err)
+}
+
+// write returns the holder and the state of the claim after the update.
+func (s *Store) write(ctx context.Context, id idemstore.ID, update bson.A) (stored storedClaim, err error) {
+	err = s.claims.alone(ctx, func(ctx context.Context) error {
+		return s.claims.FindOneAndUpdate(ctx, byID(id), update, upsertAndReturn().SetProjection(bson.M{"token": 1, "done": 1})).Decode(&stored)
+	})
+	return stored, err
+}
+
+// Release removes c if it is running.
+func (s *Store) Release(ctx context.Context, c idemstore.Claim) error {
+	return wrapError("release", s.claims.alone(ctx, func(ctx context.Context) error {
+		_, err := s.claims.DeleteOne(ctx, bson.M{"_id": c.ID[:], "token": c.Token[:], "done": false})
+		return err
+	}))
+}
+
+// Lookup returns the claim of that ID.
+func (s *Store) Lookup(ctx context.Context, id idemstore.ID) (idemstore.Record, bool, error) {
+	var stored storedClaim
+	err := s.claims.alone(ctx, func(ctx context.Context) error {
+		return s.claims.FindOne(ctx, bson.M{"_id": id[:], "$expr": isLive}, options.FindOne().SetProjection(claimFields)).Decode(&stored)
+	})
+	switch {
+	case errors.Is(err, mongo.ErrNoDocuments):
+		return idemstore.Record{}, false, nil
+	case err != nil:
+		return idemstore.Record{}, false, wrapError("look-up", err)
+	}
+	return stored.record(id), true, nil
+}
+
+// Forget removes a claim, running or done, and reports whether there was one.
+func (s *Store) Forget(ctx context.Context, id idemstore.ID) (found bool, err error) {
+	err = s.claims.alone(ctx, func(ctx context.Context) error {
+		result, err := s.claims.DeleteOne(ctx, bson.M{"_id": id[:], "$expr": isLive})
+		found = err == nil && result.DeletedCount > 0
+		return err
+	})
+	return found, wrapError("forget", err)
+}
+
+func wrapError(verb string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("mongostore: %s: %w", verb, err)
+}
