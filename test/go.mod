@@ -27,6 +27,7 @@ require (
 	github.com/idem-go/idem/adapters/idemsqs v0.1.0
 	github.com/idem-go/idem/adapters/idemwatermill v0.1.0
 	github.com/idem-go/idem/idemstore/dynamostore v0.1.0
+	github.com/idem-go/idem/idemstore/mongostore v0.1.0
 	github.com/idem-go/idem/idemstore/pgstore v0.1.0
 	github.com/idem-go/idem/idemstore/redisstore v0.1.0
 	github.com/idem-go/idem/idemstore/sqlstore v0.1.0
@@ -46,6 +47,7 @@ require (
 	github.com/twmb/franz-go/pkg/kmsg v1.15.1
 	github.com/valyala/fasthttp v1.78.0
 	github.com/yuin/goldmark v1.8.7
+	go.mongodb.org/mongo-driver/v2 v2.10.1
 	golang.org/x/sync v0.25.0
 	gorm.io/gorm v1.31.2
 	modernc.org/sqlite v1.64.0
@@ -61,6 +63,9 @@ require (
 	github.com/molecule-man/go-brrr v1.3.1 // indirect
 	github.com/philhofer/fwd v1.2.1 // indirect
 	github.com/tinylib/msgp v1.6.5 // indirect
+	github.com/xdg-go/scram v1.4.0 // indirect
+	github.com/xdg-go/stringprep v1.0.4 // indirect
+	github.com/youmark/pkcs8 v0.0.0-20240726163527-a2c0da244d78 // indirect
 )
 
 require (
@@ -121,7 +126,6 @@ require (
 	github.com/ugorji/go/codec v1.3.2 // indirect
 	github.com/valyala/bytebufferpool v1.0.0 // indirect
 	github.com/valyala/fasttemplate v1.2.2 // indirect
-	go.mongodb.org/mongo-driver/v2 v2.9.2 // indirect
 	go.uber.org/atomic v1.12.0 // indirect
 	go.yaml.in/yaml/v3 v3.0.6 // indirect
 	golang.org/x/arch v0.32.0 // indirect
@@ -152,6 +156,7 @@ replace (
 	github.com/idem-go/idem/adapters/idemsqs => ../adapters/idemsqs
 	github.com/idem-go/idem/adapters/idemwatermill => ../adapters/idemwatermill
 	github.com/idem-go/idem/idemstore/dynamostore => ../idemstore/dynamostore
+	github.com/idem-go/idem/idemstore/mongostore => ../idemstore/mongostore
 	github.com/idem-go/idem/idemstore/pgstore => ../idemstore/pgstore
 	github.com/idem-go/idem/idemstore/redisstore => ../idemstore/redisstore
 	github.com/idem-go/idem/idemstore/sqlstore => ../idemstore/sqlstore
