@@ -71,7 +71,7 @@ func readParts(form []byte, boundary string) (parts []part, err error) {
 	reader := multipart.NewReader(bytes.NewReader(form), boundary)
 	for {
 		p, err := reader.NextRawPart()
-		if err == io.EOF {
+		if err == io.EOF { //nolint:errorlint // a wrapped EOF means that the form is cut off
 			return parts, nil
 		}
 		if err != nil {

@@ -148,7 +148,7 @@ func (ch *chain) run(w http.ResponseWriter, r *http.Request) error {
 
 // next calls the handlers with the context of the work.
 func (ch *chain) next(workCtx context.Context) (err error) {
-	restore := enter(ch.c, workCtx)
+	restore := enter(workCtx, ch.c)
 	defer func() {
 		if !isAbandoned(ch.c) { // or else the handler keeps the work's context, so that no late write commits alone
 			restore()

@@ -32,7 +32,7 @@ func userContext(c Ctx) context.Context {
 	panic("idemfiber: the context is neither that of Fiber v2 nor that of v3")
 }
 
-func setUserContext(c Ctx, ctx context.Context) {
+func setUserContext(ctx context.Context, c Ctx) {
 	if v2, ok := c.(ctxV2); ok {
 		v2.SetUserContext(ctx)
 		return
@@ -61,12 +61,12 @@ func isAbandoned(c Ctx) bool {
 }
 
 // enter puts the work's context where each context that a handler may pass finds it.
-func enter(c Ctx, workCtx context.Context) (restore func()) {
+func enter(workCtx context.Context, c Ctx) (restore func()) {
 	outerCtx, outerFallback := userContext(c), c.Locals(ctxvalue.FallbackKey)
-	setUserContext(c, workCtx)
+	setUserContext(workCtx, c)
 	c.Locals(ctxvalue.FallbackKey, workCtx)
 	return func() {
-		setUserContext(c, outerCtx)
+		setUserContext(outerCtx, c)
 		c.Locals(ctxvalue.FallbackKey, outerFallback)
 	}
 }
