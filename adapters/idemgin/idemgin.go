@@ -5,6 +5,10 @@
 // Values that a sqlstore.Begin of your own adds, such as GORM's transaction, are only in
 // c.Request.Context(). So is cancellation, unless you set the engine's ContextWithFallback.
 //
+// Under mongostore's InTx the engine must have ContextWithFallback, or a write with c would commit
+// alone. Without it the handler doesn't run, and the client gets 500. The cause is in c.Errors, and
+// each [Middleware] logs it once to slog.Default().
+//
 // # Responses
 //
 // A 2xx or 3xx commits even beside c.Error or c.Abort. c.Status(201) counts as writing it, but a
@@ -35,13 +39,16 @@ package idemgin
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net/http"
 	"slices"
+	"sync"
 
 	"github.com/gin-gonic/gin"
 
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/internal/ctxvalue"
+	"github.com/idem-go/idem/internal/logging"
 )
 
 // Middleware runs the rest of the chain once for each key, and replays its response to duplicates.
@@ -60,10 +67,11 @@ func Middleware(e *idemhttp.Endpoint) gin.HandlerFunc {
 	if e == nil {
 		panic("idemgin: the endpoint is nil")
 	}
+	logRefusal := new(sync.Once)
 	return func(c *gin.Context) {
 		c.Request = c.Request.WithContext(context.WithValue(c.Request.Context(), contextKey{}, c))
 		restoreBody(c)
-		ch := &chain{c: c, errorsBefore: len(c.Errors)}
+		ch := &chain{c: c, errorsBefore: len(c.Errors), logRefusal: logRefusal}
 		panicking := true
 		defer func() {
 			if panicking && !c.Writer.Written() {
@@ -98,11 +106,16 @@ func Context(r *http.Request) *gin.Context {
 	return c
 }
 
-var errAborted = errors.New("idemgin: the chain was aborted")
+var (
+	errAborted    = errors.New("idemgin: the chain was aborted")
+	errNoFallback = errors.New("idemgin: MongoDB's driver can't find the transaction through gin's context, " +
+		"so a write with it would commit alone; set the engine's ContextWithFallback to true")
+)
 
 // chain is the handlers that follow the middleware, for one request.
 type chain struct {
 	c             *gin.Context
+	logRefusal    *sync.Once   // of the Middleware
 	errorsBefore  int          // of middleware further out
 	errors        []*gin.Error // the chain's own
 	started       bool
@@ -125,6 +138,10 @@ func (ch *chain) run(w http.ResponseWriter, r *http.Request) error {
 	writer := newResponseWriter(w, ch.c.Writer)
 	restore := ch.enter(writer, r)
 	defer restore()
+	if key := (ctxvalue.DriverSessionKey{}); r.Context().Value(key) != nil && ch.c.Value(key) == nil {
+		ch.refuse(errNoFallback)
+		return ch.finish(writer)
+	}
 	ch.next()
 	if ch.forwarded(writer) {
 		return ch.finishForwarded(w)
@@ -135,6 +152,15 @@ func (ch *chain) run(w http.ResponseWriter, r *http.Request) error {
 func (ch *chain) next() {
 	ch.c.Next()
 	ch.returned = true
+}
+
+// refuse fails in place of the handlers, since the engine is set up wrongly.
+func (ch *chain) refuse(cause error) {
+	ch.logRefusal.Do(func() {
+		logging.Log(ch.c.Request.Context(), nil, slog.LevelError, "idemgin: request refused", "route", ch.c.FullPath(), "error", cause)
+	})
+	_ = ch.c.Error(cause)
+	ch.c.Status(http.StatusInternalServerError)
 }
 
 // enter gives gin's context the writer, the request and the context values of the work.
