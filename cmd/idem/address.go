@@ -78,7 +78,11 @@ func addressFrom(flag, value, variable string) (*address, error) {
 		}
 		flag = variable
 	}
-	addr, err := parseAddress(strings.TrimSpace(value))
+	if value = strings.TrimSpace(value); mongoScheme.MatchString(value) {
+		return nil, exitErrorf(exitUsage, "%s: this command doesn't support MongoDB (mongodb:// and mongodb+srv://); "+
+			"see mongostore's README for what to do instead: https://github.com/idem-go/idem/tree/main/idemstore/mongostore", flag)
+	}
+	addr, err := parseAddress(value)
 	if err != nil {
 		return nil, exitErrorf(exitUsage, "%s: %w; see idem help urls", flag, err)
 	}
@@ -90,6 +94,7 @@ var (
 	hostPattern   = regexp.MustCompile(`^(?:[\w.-]+|%2[Ff][\w.%-]+|\[[0-9A-Fa-f:.]+\])(?::(\d{1,5}))?$`)
 	paramPattern  = regexp.MustCompile(`^[\w.-]+=`)
 	postgresDSN   = regexp.MustCompile(`(?s)^(\w+\s*=.*\s)?(host|service)\s*=`)
+	mongoScheme   = regexp.MustCompile(`^(?i:mongodb(\+srv)?)://`)
 	mysqlScheme   = regexp.MustCompile(`^(?i:mysql|mariadb|(vitess))://`)
 	mysqlDSN      = regexp.MustCompile(`(?s)^(.*@)?(tcp|unix)\([^)]+\)/`)
 	mysqlShortDSN = regexp.MustCompile(`(?s)^(.*@)?\([^)@/]+\)/`) // the driver takes it for tcp

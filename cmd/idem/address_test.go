@@ -51,6 +51,22 @@ func TestParseAddress(t *testing.T) {
 	}
 }
 
+func TestMongoDBIsRefusedWithoutItsPassword(t *testing.T) {
+	t.Parallel()
+	host := hangsUp(t)
+	for _, store := range []string{
+		"mongodb://u:hunter2@" + host + "/shop",
+		"mongodb://u:hunter/2@" + host + "," + host + "/?replicaSet=one&readPreferenceTags=",
+		"mongodb+srv://u:hunter2@" + host + "/shop",
+	} {
+		for _, command := range []string{"doctor", "migrate", "outbox stats"} {
+			out := shell{}.run(t, exitUsage, append(strings.Fields(command), "--store", store)...)
+			require.Regexp(t, "doesn't support MongoDB.*README.*idemstore/mongostore", out.stderr)
+			require.NotContains(t, out.stderr, "hunter")
+		}
+	}
+}
+
 // There is no default host, a parameter needs a value, and a password with a slash isn't taken for a path.
 var malformed = []string{
 	"", "sqlite:", "postgres://", "postgres:///db", "redis://:hunter2@", "redis://a,,b", "redis://:6379", "redis://h:0", "redis://h:65536",
