@@ -8,6 +8,7 @@ import (
 	"crypto/sha256"
 	"database/sql"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"net/url"
 	"testing"
@@ -35,16 +36,33 @@ var backends = map[string]func(*testing.T) *backend{
 	"pq":      func(t *testing.T) *backend { return openPostgres(t, "postgres") },
 	"mysql":   openMySQL,
 	"redis":   openRedis,
+	"mongodb": openMongoDB,
 }
 
 // backend is a store with its driver and server.
 type backend struct {
 	addr    string
+	offers  feature
 	connect func(t *testing.T, addr string, timeout time.Duration, layout idemstore.ClaimLayout) *client
 
 	// These reach the server without faults. They are nil for Redis.
-	admin  *sql.DB
-	direct *sqlstore.Store
+	payments func(ctx context.Context, id string) (int64, error)
+	commit   func(ctx context.Context, outbox string, msgs ...idemoutbox.Message) error
+	direct   func(outbox string) wholeOutbox
+}
+
+// feature is what a scenario needs of a backend. Each includes those before it.
+type feature int
+
+const (
+	claims       feature = iota
+	transactions         // with an outbox
+	allOfSQL             // batches, ordered claims, and noticing a lost connection whose error the handler hides
+)
+
+type wholeOutbox interface {
+	idemoutbox.Store
+	idemoutbox.Admin
 }
 
 // client is a store on a pool of its own. With Redis it has only store and close.
@@ -53,7 +71,7 @@ type client struct {
 	close func()
 
 	inTx    idemstore.Runner
-	exec    func(ctx context.Context, statement string) error // in the transaction of ctx
+	insert  func(ctx context.Context, id string) error // a payment, in the transaction of ctx
 	enqueue func(ctx context.Context, outbox string, m idemoutbox.Message) error
 	outbox  func(name string) idemoutbox.Store
 }
@@ -74,8 +92,7 @@ func openPostgres(t *testing.T, driver string) *backend {
 		u.Host, u.User = addr, url.UserPassword(schema, password)
 		return u.String()
 	}
-	b := &backend{addr: server.Host, admin: openDB(t, "pgx", dsn(server.Host))}
-	b.migrate(t, sqlstore.PostgreSQL)
+	b := newSQLBackend(t, server.Host, openDB(t, "pgx", dsn(server.Host)), sqlstore.PostgreSQL)
 	b.connect = func(t *testing.T, addr string, timeout time.Duration, layout idemstore.ClaimLayout) *client {
 		if driver == "" {
 			return newPgxClient(t, dsn(addr), schema, timeout, layout)
@@ -108,8 +125,7 @@ func openMySQL(t *testing.T) *backend {
 	_, dsn := testkit.MySQLDatabase(t)
 	config, err := mysql.ParseDSN(dsn)
 	require.NoError(t, err)
-	b := &backend{addr: config.Addr, admin: openDB(t, "mysql", dsn)}
-	b.migrate(t, sqlstore.MySQL)
+	b := newSQLBackend(t, config.Addr, openDB(t, "mysql", dsn), sqlstore.MySQL)
 	b.connect = func(t *testing.T, addr string, timeout time.Duration, layout idemstore.ClaimLayout) *client {
 		proxied := config.Clone()
 		proxied.Addr = addr
@@ -122,7 +138,7 @@ func openRedis(t *testing.T) *backend {
 	options, err := redis.ParseURL(testkit.Redis.URL())
 	require.NoError(t, err)
 	options.DialTimeout, options.ReadTimeout = testkit.Patience, testkit.Patience // each call has a deadline
-	b := &backend{addr: options.Addr}
+	b := &backend{addr: options.Addr, offers: claims}
 	b.connect = func(_ *testing.T, addr string, _ time.Duration, _ idemstore.ClaimLayout) *client {
 		proxied := *options
 		proxied.Addr, proxied.ContextTimeoutEnabled = addr, true
@@ -135,14 +151,32 @@ func openRedis(t *testing.T) *backend {
 	return b
 }
 
-func (b *backend) migrate(t *testing.T, dialect sqlstore.Dialect) {
-	b.admin.SetMaxOpenConns(3)
-	b.admin.SetMaxIdleConns(3)
-	b.direct = sqlstore.New(b.admin, dialect, sqlstore.WithLogger(quiet))
-	require.NoError(t, b.direct.Migrate(t.Context()))
-	require.NoError(t, b.direct.Outbox("any").Migrate(t.Context()))
-	mustExec(t, b.admin, "CREATE TABLE payments (id varchar(32))")
+func newSQLBackend(t *testing.T, addr string, admin *sql.DB, dialect sqlstore.Dialect) *backend {
+	admin.SetMaxOpenConns(3)
+	admin.SetMaxIdleConns(3)
+	store := sqlstore.New(admin, dialect, sqlstore.WithLogger(quiet))
+	require.NoError(t, store.Migrate(t.Context()))
+	require.NoError(t, store.Outbox("any").Migrate(t.Context()))
+	mustExec(t, admin, "CREATE TABLE payments (id varchar(32))")
+	return &backend{
+		addr:   addr,
+		offers: allOfSQL,
+		payments: func(ctx context.Context, id string) (n int64, err error) {
+			err = admin.QueryRowContext(ctx, "SELECT count(*) FROM payments WHERE id = '"+id+"'").Scan(&n)
+			return n, err
+		},
+		commit: func(ctx context.Context, outbox string, msgs ...idemoutbox.Message) error {
+			tx, err := admin.BeginTx(ctx, nil)
+			if err != nil {
+				return err
+			}
+			return errors.Join(store.Outbox(outbox).Enqueue(ctx, tx, msgs...), tx.Commit())
+		},
+		direct: func(outbox string) wholeOutbox { return store.Outbox(outbox) },
+	}
 }
+
+func insertPayment(id string) string { return "INSERT INTO payments VALUES ('" + id + "')" }
 
 func newPgxClient(t *testing.T, dsn, schema string, timeout time.Duration, layout idemstore.ClaimLayout) *client {
 	pool, err := pgxpool.New(t.Context(), dsn)
@@ -152,8 +186,8 @@ func newPgxClient(t *testing.T, dsn, schema string, timeout time.Duration, layou
 		store: store,
 		close: pool.Close,
 		inTx:  store.InTx(pgx.TxOptions{}),
-		exec: func(ctx context.Context, statement string) error {
-			_, err := pgstore.DB(ctx, pool).Exec(ctx, statement)
+		insert: func(ctx context.Context, id string) error {
+			_, err := pgstore.DB(ctx, pool).Exec(ctx, insertPayment(id))
 			return err
 		},
 		enqueue: func(ctx context.Context, outbox string, m idemoutbox.Message) error {
@@ -170,8 +204,8 @@ func newSQLClient(db *sql.DB, dialect sqlstore.Dialect, timeout time.Duration, l
 		store: store,
 		close: func() { _ = db.Close() },
 		inTx:  store.InSQLTx(nil),
-		exec: func(ctx context.Context, statement string) error {
-			_, err := sqlstore.DB(ctx, db).ExecContext(ctx, statement)
+		insert: func(ctx context.Context, id string) error {
+			_, err := sqlstore.DB(ctx, db).ExecContext(ctx, insertPayment(id))
 			return err
 		},
 		enqueue: func(ctx context.Context, outbox string, m idemoutbox.Message) error {

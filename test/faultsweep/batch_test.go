@@ -37,7 +37,7 @@ func (c *trial) batch(ctx context.Context) error {
 		if err := errors.Join(deliver(c.key), <-second); err != nil {
 			return err
 		}
-		stats, err := c.backend.direct.Outbox(c.key).Stats(ctx)
+		stats, err := c.backend.direct(c.key).Stats(ctx)
 		if err == nil && stats.Backlog != 1 {
 			return fmt.Errorf("%d events were enqueued", stats.Backlog)
 		}

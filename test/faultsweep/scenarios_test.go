@@ -20,11 +20,11 @@ import (
 
 // scenario is a use of idem. It returns an error if a promise is broken.
 type scenario struct {
-	name     string
-	needsSQL bool
-	layout   idemstore.ClaimLayout
-	faults   []testproxy.Fault
-	run      func(*trial, context.Context) error
+	name   string
+	needs  feature
+	layout idemstore.ClaimLayout
+	faults []testproxy.Fault
+	run    func(*trial, context.Context) error
 }
 
 var (
@@ -33,20 +33,20 @@ var (
 )
 
 var scenarios = []scenario{
-	{"inbox", true, idemstore.HashedClaims, allFaults, inbox{}.scenario()},
-	{"inbox with a timeout", true, idemstore.HashedClaims, append(lostResponses, testproxy.SilenceRequest), inbox{hasTimeout: true}.scenario()},
-	{"inbox with its own error", true, idemstore.HashedClaims, lostResponses, inbox{hidesError: true}.scenario()},
-	{"batch", true, idemstore.HashedClaims, allFaults, (*trial).batch},
-	{"once", true, idemstore.HashedClaims, allFaults, (*trial).onceInTx},
-	{"once under ClaimFirst", false, idemstore.HashedClaims, allFaults, (*trial).onceUnderClaimFirst},
-	{"endpoint", true, idemstore.HashedClaims, allFaults, (*trial).endpoint},
-	{"guard", false, idemstore.HashedClaims, allFaults, (*trial).guard},
-	{"relay", true, idemstore.HashedClaims, allFaults, (*trial).relay},
-	{"do", true, idemstore.HashedClaims, allFaults, (*trial).do},
-	{"inbox with ordered claims", true, idemstore.OrderedClaims, allFaults, inbox{}.scenario()},
-	{"batch with ordered claims", true, idemstore.OrderedClaims, allFaults, (*trial).batch},
-	{"inbox with both rows", true, idemstore.HashedAndOrderedClaims, allFaults, inbox{}.scenario()},
-	{"batch with both rows", true, idemstore.HashedAndOrderedClaims, allFaults, (*trial).batch},
+	{"inbox", transactions, idemstore.HashedClaims, allFaults, inbox{}.scenario()},
+	{"inbox with a timeout", transactions, idemstore.HashedClaims, append(lostResponses, testproxy.SilenceRequest), inbox{hasTimeout: true}.scenario()},
+	{"inbox with its own error", allOfSQL, idemstore.HashedClaims, lostResponses, inbox{hidesError: true}.scenario()},
+	{"batch", allOfSQL, idemstore.HashedClaims, allFaults, (*trial).batch},
+	{"once", transactions, idemstore.HashedClaims, allFaults, (*trial).onceInTx},
+	{"once under ClaimFirst", claims, idemstore.HashedClaims, allFaults, (*trial).onceUnderClaimFirst},
+	{"endpoint", transactions, idemstore.HashedClaims, allFaults, (*trial).endpoint},
+	{"guard", claims, idemstore.HashedClaims, allFaults, (*trial).guard},
+	{"relay", transactions, idemstore.HashedClaims, allFaults, (*trial).relay},
+	{"do", transactions, idemstore.HashedClaims, allFaults, (*trial).do},
+	{"inbox with ordered claims", allOfSQL, idemstore.OrderedClaims, allFaults, inbox{}.scenario()},
+	{"batch with ordered claims", allOfSQL, idemstore.OrderedClaims, allFaults, (*trial).batch},
+	{"inbox with both rows", allOfSQL, idemstore.HashedAndOrderedClaims, allFaults, inbox{}.scenario()},
+	{"batch with both rows", allOfSQL, idemstore.HashedAndOrderedClaims, allFaults, (*trial).batch},
 }
 
 // inbox is a consumer that pays and enqueues an event.
@@ -106,7 +106,7 @@ func (c *trial) payAndEnqueue(ctx context.Context) error {
 }
 
 func (c *trial) wantOneEvent(ctx context.Context) error {
-	events, err := c.drain(ctx, c.backend.direct.Outbox(c.key))
+	events, err := c.drain(ctx, c.backend.direct(c.key))
 	if err == nil && len(events) != 1 {
 		return fmt.Errorf("%d events were published", len(events))
 	}
@@ -180,13 +180,8 @@ func (c *trial) guard(ctx context.Context) error {
 
 // relay publishes two events of one key. They may be repeated, but must first appear in order.
 func (c *trial) relay(ctx context.Context) error {
-	tx, err := c.backend.admin.BeginTx(ctx, nil)
+	err := c.backend.commit(ctx, c.key, idemoutbox.Message{Topic: "created", Key: "order"}, idemoutbox.Message{Topic: "paid", Key: "order"})
 	if err != nil {
-		return err
-	}
-	err = c.backend.direct.Outbox(c.key).Enqueue(ctx, tx,
-		idemoutbox.Message{Topic: "created", Key: "order"}, idemoutbox.Message{Topic: "paid", Key: "order"})
-	if err = errors.Join(err, tx.Commit()); err != nil {
 		return err
 	}
 	events, err := c.drain(ctx, c.outbox(c.key))

@@ -17,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/idem-go/idem/internal/mongotest"
 	"github.com/idem-go/idem/internal/testkit"
 	"github.com/idem-go/idem/internal/testproxy"
 )
@@ -39,6 +40,11 @@ var (
 
 var quiet = slog.New(slog.DiscardHandler)
 
+func TestMain(m *testing.M) {
+	defer mongotest.StopShared()
+	m.Run()
+}
+
 // TestFaultSweep starts subtests from goroutines, since t.Parallel allows one for each core, and these
 // mostly wait.
 func TestFaultSweep(t *testing.T) {
@@ -54,7 +60,7 @@ func TestFaultSweep(t *testing.T) {
 func (b *backend) sweepAll(t *testing.T) {
 	trips := map[string]int{}
 	for _, s := range scenarios {
-		if b.admin != nil || !s.needsSQL {
+		if b.offers >= s.needs {
 			healthy := testproxy.New(t, b.addr)
 			require.NoError(t, b.try(t, s, healthy, testkit.Patience), "%s without a fault", s.name)
 			trips[s.name] = healthy.RoundTrips()

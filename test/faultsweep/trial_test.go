@@ -32,7 +32,7 @@ func (c *trial) logger() *slog.Logger { return c.log.LoggerAt(slog.LevelDebug) }
 // hangs the connection is cut, as TCP keepalive would do.
 func (c *trial) pay(ctx context.Context) error {
 	defer time.AfterFunc(c.timeout, c.proxy.Cut).Stop()
-	return c.exec(ctx, "INSERT INTO payments VALUES ('"+c.key+"')")
+	return c.insert(ctx, c.key)
 }
 
 // charge is the effect that no transaction covers.
@@ -42,8 +42,8 @@ func (c *trial) charge(context.Context) error {
 }
 
 func (c *trial) effects(ctx context.Context) (n int64, err error) {
-	if c.backend.admin != nil {
-		err = c.backend.admin.QueryRowContext(ctx, "SELECT count(*) FROM payments WHERE id = '"+c.key+"'").Scan(&n)
+	if c.backend.offers >= transactions {
+		n, err = c.backend.payments(ctx, c.key)
 	}
 	return n + c.charges.Load(), err
 }
@@ -104,7 +104,7 @@ func (c *trial) drain(ctx context.Context, outbox idemoutbox.Store) (published [
 			if !begun.Load() {
 				continue
 			}
-			if stats, err := c.backend.direct.Outbox(c.key).Stats(ctx); err == nil && stats.Backlog == 0 {
+			if stats, err := c.backend.direct(c.key).Stats(ctx); err == nil && stats.Backlog == 0 {
 				return
 			}
 		}
