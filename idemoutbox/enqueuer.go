@@ -7,7 +7,7 @@ import (
 
 // Enqueuer is an outbox as a handler sees it. It names no driver, so the same handler runs on
 // pgstore, on sqlstore and, in a test, on idemtest.DB. Each of their outboxes has a method
-// Enqueuer that returns one.
+// Enqueuer that returns one, and the outbox of mongostore is one itself.
 type Enqueuer interface {
 	// Enqueue writes msgs in the transaction that ctx belongs to, so they are published if and
 	// only if it commits. That is the transaction of an idemstore.Runner, under idemstore.Inbox,

@@ -118,6 +118,9 @@ func (o *Outbox) enqueue(ctx context.Context, t *transaction, msgs []idemoutbox.
 	for i, m := range msgs {
 		inserts[i] = insertEvent(o.queue.name, m)
 	}
+	if t != nil {
+		events.timeout = t.store.claims.timeout
+	}
 	err = events.timeout.Do(ctx, func(ctx context.Context) error {
 		_, err := events.BulkWrite(ctx, inserts)
 		return err

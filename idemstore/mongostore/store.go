@@ -32,7 +32,7 @@ var _ idemstore.Store = (*Store)(nil)
 // Option sets up a Store.
 type Option func(*Store)
 
-// WithCallTimeout bounds each of the store's own calls, but not those of the work. The default is 30 seconds.
+// WithCallTimeout bounds each of the store's own calls, and an Enqueue in its work. The default is 30 seconds.
 // Keep it longer than a failover, through which the driver repeats a commit.
 //
 // Under [Store.InTx], the claim, the commit and the rollback don't end with the caller's context. So in an

@@ -41,10 +41,9 @@ func consume(ctx context.Context, db *mongo.Database, amqpURL, payments, debited
 		}
 		return outbox.Enqueue(ctx, idemoutbox.Message{Topic: debited, Key: p.Account, Body: d.Msg().Body})
 	}
-	fingerprint := func(d *idemamqp.Delivery) idemstore.Fingerprint { return idemstore.NewFingerprint(1, d.Msg().Body) }
 	receiver := &idemamqp.Receiver{
-		Handle:      idemstore.Inbox(store.InTx(), "billing", handle, idemstore.WithInboxFingerprint(fingerprint)),
-		MaxAttempts: 10,
+		Handle:      idemstore.Inbox(store.InTx(), "billing", handle),
+		MaxAttempts: 10, // about 50 seconds
 		Timeout:     10 * time.Second,
 		Drain:       15 * time.Second,
 	}
