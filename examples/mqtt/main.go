@@ -11,6 +11,15 @@
 //
 // The broker drops what doesn't fit into a session's queue. Set Mosquitto's max_queued_messages,
 // which is 1,000 by default, to your largest backlog, and turn on its persistence.
+//
+// MQTT has these limits:
+//
+//   - MQTT requires acks in the order of arrival, so an unfinished message holds back later acks. After a stop,
+//     those messages are delivered again. Use the inbox or a shared guard to skip them.
+//   - The broker keeps dead letters only for a session that has subscribed to their topic. Until then, the
+//     Receiver retries Reject.
+//   - The broker silently drops what doesn't fit into a session's queue, dead letters included.
+//   - A message with QoS 0 is never redelivered.
 package main
 
 import (

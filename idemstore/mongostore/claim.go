@@ -9,12 +9,9 @@ import (
 	"github.com/idem-go/idem/idemstore"
 )
 
-// maxResult leaves room for the rest of a claim in the server's 16 MiB.
-const maxResult = 15 << 20
-
 func checkResult(result []byte) error {
-	if len(result) > maxResult {
-		return fmt.Errorf("mongostore: the result has %d bytes, but may have at most %d", len(result), maxResult)
+	if len(result) > maxContent {
+		return fmt.Errorf("mongostore: the result has %d bytes, but may have at most %d", len(result), maxContent)
 	}
 	return nil
 }

@@ -14,6 +14,9 @@ import (
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
 
+// maxContent bounds a result or an event. It leaves room for the rest of its document in the server's 16 MiB.
+const maxContent = 15 << 20
+
 var registry = bson.NewRegistry()
 
 // collection is one of idem's own.
@@ -40,6 +43,17 @@ func (c collection) alone(ctx context.Context, call func(context.Context) error)
 // that were created with another tool.
 func (c collection) migrate(ctx context.Context, indexes ...mongo.IndexModel) error {
 	c.timeout = c.timeout.OrDeadline(ctx)
+	if err := c.requirePrimary(ctx); err != nil {
+		return err
+	}
+	return c.alone(ctx, func(ctx context.Context) error {
+		_, err := c.Indexes().CreateMany(ctx, indexes)
+		return err
+	})
+}
+
+// requirePrimary fails unless it reaches a server that has transactions.
+func (c collection) requirePrimary(ctx context.Context) error {
 	return c.alone(ctx, func(ctx context.Context) error {
 		hello, err := c.Database().RunCommand(ctx, bson.M{"hello": 1}).Raw()
 		if err != nil {
@@ -48,8 +62,7 @@ func (c collection) migrate(ctx context.Context, indexes ...mongo.IndexModel) er
 		if router, _ := hello.Lookup("msg").StringValueOK(); router != "isdbgrid" && hello.Lookup("setName").IsZero() {
 			return errStandalone
 		}
-		_, err = c.Indexes().CreateMany(ctx, indexes)
-		return err
+		return nil
 	})
 }
 

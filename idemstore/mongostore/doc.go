@@ -13,15 +13,18 @@
 //
 //   - A write's error ends the transaction, so use an upsert where a key may exist.
 //   - Goroutines can't share the session, and the work must not end it or its transaction.
-//   - Some calls can't be in the transaction: those of another client, the creation of an index,
+//   - Some calls can't be in the transaction, such as those of another client, the creation of an index,
 //     EstimatedDocumentCount, and writes to a time series. Pass them mongo.NewSessionContext(ctx, nil).
+//   - A call outside the transaction waits for it, and so hangs, if it writes a document that the work has
+//     changed, or creates an index on that collection.
 //   - Under a ClaimFirst inside the transaction, write nothing. A rollback would undo the write, and the retry
 //     skips that work.
 //
 // # Limits
 //
 //   - There are no batches and no ordered claims, and the command idem doesn't support MongoDB.
-//   - A stored result has at most 15 MiB.
+//   - A stored result or an event has at most 15 MiB.
+//   - Edit only an event's topic, headers and body. A wrong type in another field can stop the relay.
 //   - Without [Store.Migrate], expired claims are never deleted. Without [Outbox.Migrate], the relay fails.
 //   - idem_claims may be sharded by its hashed _id. The server refuses to shard idem_outbox.
 //   - Drain the outbox before you copy it to another cluster. Events are numbered by the cluster's clock, and
@@ -29,6 +32,13 @@
 //   - Give the relay a client that isn't traced, since even an idle relay sends several queries a second.
 //   - The tests run on MongoDB 8.0. On 7.0 the relay reads ahead, and failovers and shards are untried. So are
 //     Atlas, DocumentDB, Cosmos DB and v1 of the driver.
+//
+// # A dead process
+//
+// To end its transactions at once, an administrator runs this in mongosh. A live handler between two calls is
+// listed too, so choose by the field client, and pass each lsid to the command killSessions.
+//
+//	db.getSiblingDB("admin").aggregate([{$currentOp: {}}, {$match: {active: false, transaction: {$exists: true}}}])
 //
 // # Stored format
 //

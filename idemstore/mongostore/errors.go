@@ -15,6 +15,7 @@ var errStandalone = errkind.New(idem.ErrInvalidOption, "the server is standalone
 
 // The server's codes.
 const (
+	notFromServer     = 0 // a network error, or no server to select
 	badValue          = 2 // as for a hint of an index that is missing
 	unauthorized      = 13
 	illegalOperation  = 20
@@ -42,7 +43,7 @@ func isRolledBack(err error) bool {
 // isLost reports whether the transaction or its connection has gone. After a write's error that the work has
 // ignored, the transaction has gone as after a failover. So this is no conflict, whose retries are nearly free.
 func isLost(err error) bool {
-	return isRolledBack(err) && (hasCode(err, noSuchTransaction) || mongo.IsNetworkError(err)) || errors.Is(err, sqlcommon.ErrNoResponse)
+	return isRolledBack(err) && (hasCode(err, noSuchTransaction) || hasCode(err, notFromServer)) || errors.Is(err, sqlcommon.ErrNoResponse)
 }
 
 func isConflict(err error) bool { return isRolledBack(err) && !isLost(err) }

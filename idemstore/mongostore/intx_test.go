@@ -129,6 +129,23 @@ func TestRerunsAreForConflicts(t *testing.T) {
 	a.requireCounts(1, 1, 1)
 }
 
+func TestAnOutageIsNoConflictAndBeginsNoWork(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	proxy, runs := testproxy.New(t, a.node.Addr), 0
+	b := a.replica("mongodb://"+proxy.Addr()+"/?directConnection=true&serverSelectionTimeoutMS=200", options.Client(), mongostore.WithReruns(3))
+	testkit.Eventually(t, "the client has connected", func() bool { return b.db.Client().Ping(t.Context(), nil) == nil })
+	work := func(ctx context.Context) (err error) {
+		runs++
+		proxy.Refuse()
+		testkit.Eventually(t, "the client has no server", func() bool { err = b.pay(ctx); return strings.Contains(err.Error(), "server selection") })
+		return err
+	}
+	assert.ErrorIs(t, b.run(t.Context(), "k", work), idemstore.ErrUnavailable)
+	assert.True(t, idem.IsTransient(b.inbox(work)("")), "a message without an id")
+	assert.Equal(t, 1, runs)
+}
+
 func TestACommitIsRepeatedUntilItArrives(t *testing.T) {
 	t.Parallel()
 	a, proxy := newApp(t).behindProxy()

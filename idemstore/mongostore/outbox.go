@@ -116,6 +116,9 @@ func (o *Outbox) enqueue(ctx context.Context, t *transaction, msgs []idemoutbox.
 	}
 	inserts := make([]mongo.WriteModel, len(msgs))
 	for i, m := range msgs {
+		if m.Size() > maxContent {
+			return fmt.Errorf("%w (%d of %d): it has %d bytes; the limit on MongoDB is %d", idemoutbox.ErrInvalid, i+1, len(msgs), m.Size(), maxContent)
+		}
 		inserts[i] = insertEvent(o.queue.name, m)
 	}
 	if t != nil {

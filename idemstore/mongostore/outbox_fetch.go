@@ -69,12 +69,13 @@ func (p *page) add(c candidate) {
 }
 
 // advance takes the first candidate of each lane if it has that state, and moves the scan to the place of the last.
-func (p *page) advance(candidates []candidate, state string, place func(candidate) int64) {
+// Fewer candidates than their query's limit end the scan.
+func (p *page) advance(candidates []candidate, limit int, state string, place func(candidate) int64) {
 	for i, c := range candidates {
 		if c.State == state && p.lanes[c.Lane] == 0 {
 			p.add(c)
 		}
-		if i+1 == p.Limit || p.bytes >= int64(p.MaxBytes) {
+		if i+1 == limit || p.bytes >= int64(p.MaxBytes) {
 			p.next = place(c)
 			return
 		}
@@ -83,38 +84,39 @@ func (p *page) advance(candidates []candidate, state string, place func(candidat
 
 // chooseNew takes the heads of the next lanes. A failed event is the head of its lane, and so blocks it.
 func (q *queue) chooseNew(ctx context.Context, p *page) error {
+	limit := p.Limit
+	if p.wantsRuns() && p.After > 0 { // the scan takes several pages, so each leaves room for the runs
+		limit = (limit + 1) / 2
+	}
 	// Only in this form does the server seek from lane to lane. With a sort after the group, it would read all lanes.
-	heads, err := aggregate[candidate](ctx, q.events, byLane, p.Limit,
+	heads, err := aggregate[candidate](ctx, q.events, byLane, limit,
 		bson.M{"$match": bson.M{"outbox": q.name, "lane": bson.M{"$gt": p.After}}},
 		bson.M{"$sort": ascending("lane", "seq")},
 		bson.M{"$group": bson.M{
 			"_id": "$lane", "lane": bson.M{"$first": "$lane"},
 			"seq": bson.M{"$first": "$seq"}, "state": bson.M{"$first": "$state"}, "size": bson.M{"$first": "$size"},
 		}},
-		bson.M{"$limit": p.Limit})
-	if err != nil {
+		bson.M{"$limit": limit})
+	p.advance(heads, limit, pending, func(c candidate) int64 { return c.Lane })
+	if err != nil || !p.wantsRuns() || len(p.positions) == p.Limit {
 		return err
 	}
-	p.advance(heads, pending, func(c candidate) int64 { return c.Lane })
 	return q.chooseRuns(ctx, p)
 }
 
 // maxRuns keeps the server merging the lanes' ranges of the index. From 200 ranges, it would read and sort all.
+// With more keys than this, one event of each makes a large enough batch.
 const maxRuns = 100
 
-// chooseRuns fills the page with the events that follow its heads, for the keys of the focus.
+func (p *page) wantsRuns() bool {
+	return p.Focus != nil && p.Focus.Depth > 1 && len(p.Focus.Keys) > 0 && len(p.Focus.Keys) <= maxRuns
+}
+
+// chooseRuns fills the page with the first events of the focus's keys, wherever the scan stands.
 func (q *queue) chooseRuns(ctx context.Context, p *page) error {
-	if p.Focus == nil || p.Focus.Depth < 2 || len(p.positions) == p.Limit {
-		return nil
-	}
 	open := make(map[int64]bool)
 	for _, key := range p.Focus.Keys {
-		if lane := laneOf(key); p.lanes[lane] > 0 {
-			open[lane] = true
-		}
-	}
-	if len(open) == 0 || len(open) > maxRuns {
-		return nil
+		open[laneOf(key)] = true
 	}
 	limit := min(p.Limit-len(p.positions)+len(open), len(open)*min(p.Focus.Depth, p.Limit))
 	runs, err := aggregate[candidate](ctx, q.events, byLane, limit,
@@ -140,6 +142,6 @@ func (q *queue) chooseRetries(ctx context.Context, p *page) error {
 	due, err := aggregate[candidate](ctx, q.events, byFailed, p.Limit,
 		bson.M{"$match": bson.M{"outbox": q.name, "state": retrying, "seq": bson.M{"$gt": timestampOf(p.After)}, "$expr": isDue}},
 		bson.M{"$sort": ascending("seq")}, bson.M{"$limit": p.Limit}, onlyCandidates)
-	p.advance(due, retrying, func(c candidate) int64 { return seqOf(c.Seq) })
+	p.advance(due, p.Limit, retrying, func(c candidate) int64 { return seqOf(c.Seq) })
 	return err
 }

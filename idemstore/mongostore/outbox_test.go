@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -129,6 +130,26 @@ func TestARunIsBoundedAndHasNoGap(t *testing.T) {
 	second := a.fetch(idemoutbox.Scan{Limit: 4, MaxBytes: 1 << 20, Focus: &idemoutbox.Focus{Keys: []string{"a"}, Depth: 2}})[3]
 	a.failEvent(idemoutbox.Failure{Seq: second.Seq, Attempts: 1, Backoff: long}) // before the first is deleted
 	assert.Equal(t, []string{"a0", "b0", "c0", "b1", "b2"}, run(100, 1<<20, 3))
+}
+
+func TestABusyKeyDoesNotWaitForTheScan(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	a.commitEvents("busy", "busy", "busy")
+	scan := everything
+	scan.After, scan.Focus = math.MaxInt64, &idemoutbox.Focus{Keys: []string{"busy"}, Depth: 2}
+	assert.Len(t, a.fetch(scan), 2)
+}
+
+func TestAnEventLeavesRoomForItsError(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	outbox := mongostore.NewOutbox(a.db, "events", idemoutbox.WithMaxSize(1<<30))
+	err := a.run(t.Context(), "k", func(ctx context.Context) error {
+		return outbox.Enqueue(ctx, idemoutbox.Message{ID: "i", Topic: "t", Body: make([]byte, 15<<20)})
+	})
+	assert.ErrorIs(t, err, idemoutbox.ErrInvalid)
+	assert.ErrorContains(t, err, "15728642 bytes")
 }
 
 func TestAPageCostsTheSameBesideALargeBacklog(t *testing.T) {

@@ -16,7 +16,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
-	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 	"github.com/idem-go/idem/idemstore/internal/sqlerr"
@@ -106,8 +105,8 @@ func startTransaction(client *mongo.Client) (*mongo.Session, error) {
 
 // writeClaim returns nil, nil if the work may run.
 func (t *transaction) writeClaim(ctx context.Context) (*idemstore.Record, error) {
-	if !t.claims() {
-		return nil, nil
+	if !t.claims() { // in an outage the work mustn't begin, or its message would use attempts
+		return nil, wrapError("begin", t.store.claims.requirePrimary(ctx))
 	}
 	claims, update := t.store.claims, replaceIfFree(newClaim(t.claim, true, nil, t.keep))
 	var stored storedClaim
@@ -162,11 +161,9 @@ func (t *transaction) resolve(ctx context.Context, cause error) (*idemstore.Reco
 	switch {
 	case t.endedByWork: // a rerun would repeat what has committed alone
 		failure.Unavailable = false
-	case isStandalone(cause):
-		failure.Cause = idem.Transient(fmt.Errorf("mongostore: %w: %w", errStandalone, cause))
 	case isConflict(cause):
 		failure.Cause = fmt.Errorf("mongostore: %w: %w", sqlerr.ErrConflict, cause)
-	case t.commitSent && hasCode(cause, noSuchTransaction):
+	case hasCode(cause, noSuchTransaction):
 		failure.Cause = fmt.Errorf("%w; the server also ends a transaction at a write's error that the work has ignored, "+
 			"and after transactionLifetimeLimitSeconds", cause)
 	}

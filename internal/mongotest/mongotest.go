@@ -45,7 +45,7 @@ func Start(t testing.TB, args ...string) *Node {
 
 func newMongod(t testing.TB, args ...string) *Node {
 	n := newNode(t, "mongod", args...)
-	n.args = append(n.args, "--dbpath", n.dir, "--wiredTigerCacheSizeGB", "0.25")
+	n.args = append(n.args, "--dbpath", n.dir, "--wiredTigerCacheSizeGB", "1")
 	return n
 }
 
