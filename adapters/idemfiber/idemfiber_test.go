@@ -105,6 +105,26 @@ func TestAFailureIs500IfTheErrorHandlerSetsNoStatus(t *testing.T) {
 	}
 }
 
+// abandonedCtx is a context as v3's timeout leaves it.
+type abandonedCtx struct{ *fiber.Ctx }
+
+func (abandonedCtx) IsAbandoned() bool { return true }
+
+// A deadline further out has ended the outer context, and middleware inside has dropped the timeout's error.
+func TestAnAbandonedRequestKeepsTheWorksContext(t *testing.T) {
+	endpoint, err := idemhttp.New(idemtest.NewDB(), "outer", idemhttp.Policy{Scope: func(*http.Request) string { return "ann" }})
+	require.NoError(t, err)
+	ctx, end := context.WithCancel(t.Context())
+	defer end()
+	s := &service{outer: func(c *fiber.Ctx) error {
+		c.SetUserContext(ctx)
+		err := idemfiber.Middleware[abandonedCtx](endpoint)(abandonedCtx{c})
+		assert.NotEmpty(t, idemstore.IDFrom(c.Context()))
+		return err
+	}}
+	assert.Equal(t, 503, s.start(t, func(c *fiber.Ctx) error { end(); return c.SendStatus(503) }).post().status)
+}
+
 func TestAnAbortIsAnError(t *testing.T) {
 	s := &service{outer: (*fiber.Ctx).Next} // without recovery, a panic would end the process
 	assert.Equal(t, 500, s.start(t, func(*fiber.Ctx) error { panic(http.ErrAbortHandler) }).post().status)

@@ -9,16 +9,15 @@
 //	mosquitto_sub -V 5 -q 1 -t dead/orders -i dead-letters -c
 //	mosquitto_pub -V 5 -q 1 -t orders -m 'a book' -D publish user-property idem-id order-1
 //
-// The broker drops what doesn't fit into a session's queue. Set Mosquitto's max_queued_messages,
-// which is 1,000 by default, to your largest backlog, and turn on its persistence.
+// The broker silently drops what doesn't fit into a session's queue, dead letters included. Set Mosquitto's
+// max_queued_messages, which is 1,000 by default, to your largest backlog, and turn on its persistence.
 //
-// MQTT has these limits:
+// MQTT has these limits too:
 //
 //   - MQTT requires acks in the order of arrival, so an unfinished message holds back later acks. After a stop,
 //     those messages are delivered again. Use the inbox or a shared guard to skip them.
 //   - The broker keeps dead letters only for a session that has subscribed to their topic. Until then, the
 //     Receiver retries Reject.
-//   - The broker silently drops what doesn't fit into a session's queue, dead letters included.
 //   - A message with QoS 0 is never redelivered.
 package main
 

@@ -22,7 +22,8 @@
 //
 // # Limits
 //
-//   - There are no batches and no ordered claims, and the command idem doesn't support MongoDB.
+//   - There are no batches, since one conflict would undo a whole batch.
+//   - There are no ordered claims, and the command idem doesn't support MongoDB.
 //   - A stored result or an event has at most 15 MiB.
 //   - Edit only an event's topic, headers and body. A wrong type in another field can stop the relay.
 //   - Without [Store.Migrate], expired claims are never deleted. Without [Outbox.Migrate], the relay fails.
