@@ -90,7 +90,9 @@ func TestPrivileges(t *testing.T) {
 	require.NoError(t, os.WriteFile(keyFile, []byte("madeUpKey"), 0o600))
 	node := mongotest.StartReplicaSet(t, send, "--auth", "--keyFile", keyFile)
 	node.Must(t, send, `{"createUser": "root", "pwd": "secret", "roles": ["root"]}`)
-	as := func(user string) string { return "mongodb://" + user + ":secret@" + node.Addr + "/?directConnection=true" }
+	as := func(user string) string {
+		return "mongodb://" + user + ":secret@" + node.Addr + "/?directConnection=true"
+	}
 	for _, command := range []string{
 		`{"createUser": "service", "pwd": "secret", "roles": [{"role": "readWrite", "db": "shop"}]}`,
 		`{"createRole": "claims", "roles": [], "privileges": [{"resource": {"db": "shop", "collection": "idem_claims"}, "actions": ["find", "insert", "update"]}]}`,

@@ -205,4 +205,3 @@ func TestVitessMessageCostsOneShard(t *testing.T) {
 	t.Logf("the heap after ten times the messages: %.2f times", ratio)
 	assert.Less(t, ratio, 1.2)
 }
-
