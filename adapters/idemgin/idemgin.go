@@ -42,7 +42,7 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
-	"sync"
+	"sync/atomic"
 
 	"github.com/gin-gonic/gin"
 
@@ -67,11 +67,11 @@ func Middleware(e *idemhttp.Endpoint) gin.HandlerFunc {
 	if e == nil {
 		panic("idemgin: the endpoint is nil")
 	}
-	logRefusal := new(sync.Once)
+	refusalLogged := new(atomic.Bool)
 	return func(c *gin.Context) {
 		c.Request = c.Request.WithContext(context.WithValue(c.Request.Context(), contextKey{}, c))
 		restoreBody(c)
-		ch := &chain{c: c, errorsBefore: len(c.Errors), logRefusal: logRefusal}
+		ch := &chain{c: c, errorsBefore: len(c.Errors), refusalLogged: refusalLogged}
 		panicking := true
 		defer func() {
 			if panicking && !c.Writer.Written() {
@@ -115,7 +115,7 @@ var (
 // chain is the handlers that follow the middleware, for one request.
 type chain struct {
 	c             *gin.Context
-	logRefusal    *sync.Once   // of the Middleware
+	refusalLogged *atomic.Bool // of the Middleware
 	errorsBefore  int          // of middleware further out
 	errors        []*gin.Error // the chain's own
 	started       bool
@@ -156,9 +156,9 @@ func (ch *chain) next() {
 
 // refuse fails in place of the handlers, since the engine is set up wrongly.
 func (ch *chain) refuse(cause error) {
-	ch.logRefusal.Do(func() {
+	if !ch.refusalLogged.Swap(true) {
 		logging.Log(ch.c.Request.Context(), nil, slog.LevelError, "idemgin: request refused", "route", ch.c.FullPath(), "error", cause)
-	})
+	}
 	_ = ch.c.Error(cause)
 	ch.c.Status(http.StatusInternalServerError)
 }
