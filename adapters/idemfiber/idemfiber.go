@@ -12,7 +12,8 @@
 //
 // v3's timeout middleware answers while the handler still runs. Inside [Middleware], the work is then
 // rolled back, and the handler's late statements fail. idemstore.ClaimFirst can't roll back, so there put
-// the timeout outside, where a late success is stored for the retry.
+// the timeout outside. The key then stays claimed until the handler returns, and a late success is stored
+// for the retry. c.Context() still ends with the timeout.
 //
 // In v2, use timeout.NewWithContext. timeout.New drops the handler's error, so failed work commits.
 //

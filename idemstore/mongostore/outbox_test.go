@@ -10,10 +10,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
@@ -141,6 +143,26 @@ func TestABusyKeyDoesNotWaitForTheScan(t *testing.T) {
 	scan := everything
 	scan.After, scan.Focus = math.MaxInt64, &idemoutbox.Focus{Keys: []string{"busy"}, Depth: 2}
 	assert.Len(t, a.fetch(scan), 2)
+
+	a.commitEvents("a", "b", "c", "d")
+	scan.After, scan.Limit = 1, 4
+	isSecond := func(rec idemoutbox.Record) bool { return rec.Position == 1 }
+	assert.True(t, slices.ContainsFunc(a.fetch(scan), isSecond), "the other keys could fill the page, but leave room for the run")
+}
+
+func TestEnqueueHasTheCallTimeoutOfTheStore(t *testing.T) {
+	t.Parallel()
+	var deadline time.Time
+	monitor := &event.CommandMonitor{Started: func(ctx context.Context, e *event.CommandStartedEvent) {
+		if collection, _ := e.Command.Lookup("update").StringValueOK(); collection == "idem_outbox" {
+			deadline, _ = ctx.Deadline()
+		}
+	}}
+	a := newApp(t)
+	a = a.replica(a.node.URL(), options.Client().SetMonitor(monitor), mongostore.WithCallTimeout(long))
+	began := time.Now()
+	require.NoError(t, a.run(t.Context(), "k", a.enqueue))
+	assert.WithinRange(t, deadline, began.Add(long), time.Now().Add(long))
 }
 
 func TestAnEventLeavesRoomForItsError(t *testing.T) {

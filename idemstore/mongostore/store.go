@@ -50,7 +50,9 @@ func WithLogger(logger *slog.Logger) Option { return func(s *Store) { s.logger =
 // The work must return the driver's error, wrapped with %w if at all. An http.Handler can't, so pass your handler
 // to Endpoint.Serve. It must write no status beside the error, and you must answer an error of Serve with 500.
 // Ten reruns take about a second, so very many requests for one document can still fail. Under gin and Fiber a
-// handler can't run twice, and the client gets 503 in place of a rerun. Effects outside the transaction happen again in each run.
+// handler can't run twice, and the client gets 503 in place of a rerun.
+//
+// Effects outside the transaction happen again in each run.
 func WithReruns(n int) Option { return func(s *Store) { s.reruns = n } }
 
 // New returns a store in db. The work of [Store.InTx] may write to any database of db's client. New sends no

@@ -19,12 +19,24 @@ import (
 	"github.com/idem-go/idem/internal/testkit"
 )
 
+// placement is where the timeout middleware stands, as seen from idemfiber's.
+type placement int
+
+const (
+	inside placement = iota
+	around
+	before // registered on its own, as the README shows
+)
+
 func TestALateHandlerOfFiberDoesNotPayTwice(t *testing.T) {
 	pool, backends := openBackends(t)
 	for _, backendName := range []string{"pgstore", "sqlstore"} {
 		for contextName, contextOf := range fiber3Contexts {
-			for name, c := range map[string]struct{ inside, claimFirst bool }{
-				"inside": {inside: true}, "outside": {}, "outside ClaimFirst": {claimFirst: true},
+			for name, c := range map[string]struct {
+				place      placement
+				claimFirst bool
+			}{
+				"inside": {inside, false}, "around": {around, false}, "around ClaimFirst": {around, true}, "before ClaimFirst": {before, true},
 			} {
 				t.Run(backendName+"/"+contextName+"/"+name, func(t *testing.T) {
 					b := backends[backendName]
@@ -32,10 +44,10 @@ func TestALateHandlerOfFiberDoesNotPayTwice(t *testing.T) {
 					if c.claimFirst {
 						runner = claimFirstOn(t, b.store)
 					}
-					url, finish := timeOut(t, runner, c.inside, func(c fiber.Ctx) error { return b.insert(contextOf(c), t) })
+					url, finish := timeOut(t, runner, c.place, func(c fiber.Ctx) error { return b.insert(contextOf(c), t) })
 					lateErr := finish()
 					paidLate := paymentsOf(t, pool) == 1
-					if c.inside {
+					if c.place == inside {
 						require.Error(t, lateErr, "the late statement fails")
 					}
 					if c.claimFirst {
@@ -55,10 +67,9 @@ func claimFirstOn(t *testing.T, store idemstore.Store) idemstore.Runner {
 	return runner
 }
 
-// timeOut sends a request that v3's timeout middleware answers, inside or outside idemfiber's, while the handler
-// is about to pay. finish lets the handler go on, and returns the error of pay when all has ended. Later
-// requests to the URL are in time.
-func timeOut(t *testing.T, runner idemstore.Runner, inside bool, pay fiber.Handler) (url string, finish func() error) {
+// timeOut sends a request that v3's timeout middleware answers while the handler is about to pay. finish lets the
+// handler go on, and returns the error of pay when all has ended. Later requests to the URL are in time.
+func timeOut(t *testing.T, runner idemstore.Runner, place placement, pay fiber.Handler) (url string, finish func() error) {
 	expired, resume, finished := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	hasExpired := func() bool { return expiring{expired: expired}.Err() != nil }
 	var lateErr error
@@ -68,7 +79,7 @@ func timeOut(t *testing.T, runner idemstore.Runner, inside bool, pay fiber.Handl
 		}
 		close(expired)
 		waitFor(t, resume)
-		if _, ok := runner.(*idemstore.ClaimFirst); ok && !inside {
+		if _, ok := runner.(*idemstore.ClaimFirst); ok && place != inside {
 			waitFor(t, c.Context().Done()) // the work's context learns of the timeout in another goroutine
 		}
 		lateErr = pay(c)
@@ -90,10 +101,13 @@ func timeOut(t *testing.T, runner idemstore.Runner, inside bool, pay fiber.Handl
 
 	app, serve := fiber3App(renderFiberError)
 	once := idemfiber.Middleware[fiber.Ctx](endpointFor(t, runner, t.Name(), idemhttp.Policy{Wait: testkit.Patience}))
-	if inside {
+	switch place {
+	case inside:
 		app.Post(paymentsPath, once, withTimeout(handler))
-	} else {
+	case around:
 		app.Post(paymentsPath, withTimeout(once), handler)
+	case before:
+		app.Post(paymentsPath, withTimeout(fiber.Ctx.Next), once, handler)
 	}
 	url = serve.start(t)
 	require.Equal(t, http.StatusServiceUnavailable, jsonPayment.send(t, url).status)
