@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -68,15 +69,19 @@ func (n *Node) Restart(t testing.TB) {
 	_ = os.Remove(n.dir + "/log")
 	cmd, exited := exec.Command(n.program, n.args...), make(chan struct{})
 	var output testkit.Log
-	cmd.Stdout, cmd.Stderr = &output, &output
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	n.process, n.exited = cmd.Process, exited
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = &output, &output, serverProcess()
+	started := make(chan error)
 	go func() {
+		runtime.LockOSThread() // to Linux, the server's parent is this thread
+		defer runtime.UnlockOSThread()
+		started <- cmd.Start()
 		_ = cmd.Wait()
 		close(exited)
 	}()
+	if err := <-started; err != nil {
+		t.Fatal(err)
+	}
+	n.process, n.exited = cmd.Process, exited
 	for !strings.Contains(n.log(), "Waiting for connections") {
 		select {
 		case <-exited:

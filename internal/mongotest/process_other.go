@@ -1,0 +1,7 @@
+//go:build !linux
+
+package mongotest
+
+import "syscall"
+
+func serverProcess() *syscall.SysProcAttr { return nil }
