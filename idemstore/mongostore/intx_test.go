@@ -21,6 +21,7 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/idemstore/mongostore"
 	"github.com/idem-go/idem/internal/mongotest"
 	"github.com/idem-go/idem/internal/testkit"
@@ -172,7 +173,7 @@ func TestACommitWithoutAResponse(t *testing.T) {
 	assert.Error(t, a.run(t.Context(), "k", a.pay), "a duplicate needs its own commit")
 
 	failNextCommit()
-	around := &idemstore.ClaimFirst{Store: a.Store}
+	around := &idemstore.ClaimFirst{Store: storetest.Patient(a.Store)}
 	for _, want := range []error{idemstore.ErrUnknown, nil} {
 		_, err := around.Run(t.Context(), claimOf("around"), long, func(ctx context.Context) ([]byte, error) {
 			return a.runWithoutID(ctx, a.pay)
@@ -190,7 +191,7 @@ func (a *app) runWithoutID(ctx context.Context, work func(context.Context) error
 func TestTheStoreIsOutsideOfTheTransaction(t *testing.T) {
 	t.Parallel()
 	a, calls := newApp(t), 0
-	provider := &idemstore.ClaimFirst{Store: a.Store}
+	provider := &idemstore.ClaimFirst{Store: storetest.Patient(a.Store)}
 	charge := func(ctx context.Context, claim string) error {
 		_, err := idemstore.Once(ctx, provider, claimOf(claim), long, func(context.Context) (int, error) { calls++; return calls, nil })
 		return err

@@ -16,6 +16,7 @@ import (
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	"github.com/idem-go/idem/idemstore/mongostore"
 	"github.com/idem-go/idem/idemtest"
 	"github.com/idem-go/idem/internal/testkit"
@@ -30,11 +31,11 @@ func runSuites(t *testing.T, a *app) {
 	t.Run("Store", func(t *testing.T) { idemtest.TestStore(t, func(*testing.T) idemstore.Store { return a.Store }) })
 	t.Run("InTx", func(t *testing.T) { idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return a.InTx() }) })
 	t.Run("ClaimFirst", func(t *testing.T) {
-		idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return &idemstore.ClaimFirst{Store: a.Store} })
+		idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return &idemstore.ClaimFirst{Store: storetest.Patient(a.Store)} })
 	})
 	t.Run("Guard", func(t *testing.T) {
 		idemtest.TestGuard(t, func(t testing.TB) idem.IdempotencyGuard {
-			guard, err := idemstore.NewGuard(a.Store, testkit.Name())
+			guard, err := idemstore.NewGuard(storetest.Patient(a.Store), testkit.Name(), idemstore.WithLease(long))
 			require.NoError(t, err)
 			return guard
 		})
@@ -59,7 +60,7 @@ func TestEachWayDoesItsWorkOnce(t *testing.T) {
 	t.Parallel()
 	a, ctx := newApp(t), t.Context()
 	work := func(ctx context.Context) error { return errors.Join(a.pay(ctx), a.enqueue(ctx)) }
-	quarantined := idemstore.Quarantine(a.Store, "suspects", idemstore.Inbox(a.InTx(), "suspects", func(ctx context.Context, _ idem.Delivery) error { return work(ctx) }))
+	quarantined := idemstore.Quarantine(storetest.Patient(a.Store), "suspects", idemstore.Inbox(a.InTx(), "suspects", func(ctx context.Context, _ idem.Delivery) error { return work(ctx) }))
 	endpoint, err := idemhttp.New(a.InTx(), "pay", idemhttp.Policy{Scope: func(*http.Request) string { return "ann" }})
 	require.NoError(t, err)
 	for _, first := range []bool{true, false} {

@@ -17,6 +17,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
+	"github.com/idem-go/idem/idemstore/internal/storetest"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
 	"github.com/idem-go/idem/idemstore/sqlstore/internal/testhook"
 	"github.com/idem-go/idem/idemtest"
@@ -131,9 +132,10 @@ func TestVitessSuites(t *testing.T) {
 			})
 			idemtest.TestStore(t, func(*testing.T) idemstore.Store { return k.Store })
 			idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return keyedRunner{k.Runner} })
-			idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return keyedRunner{&idemstore.ClaimFirst{Store: k.Store}} })
+			patient := storetest.Patient(k.Store)
+			idemtest.TestRunner(t, func(*testing.T) idemstore.Runner { return keyedRunner{&idemstore.ClaimFirst{Store: patient}} })
 			idemtest.TestGuard(t, func(t testing.TB) idem.IdempotencyGuard {
-				guard, err := idemstore.NewGuard(k.Store, testkit.Name())
+				guard, err := idemstore.NewGuard(patient, testkit.Name(), idemstore.WithLease(testkit.Patience))
 				require.NoError(t, err)
 				return guard
 			})
