@@ -34,14 +34,18 @@ func connectReplica(t *testing.T, dsn string) (*service, idemstore.Runner) {
 // The first handler doesn't return before all duplicates have reached their endpoints.
 func TestDuplicatesOnTwoReplicasPayOnce(t *testing.T) {
 	const duplicates = 20
+	allPaid := map[reply]int{paidNow: 1, paidBefore: duplicates - 1}
+	oneFailed := map[reply]int{{500, idemhttp.TypeFailed, false}: 1, paidNow: 1, paidBefore: duplicates - 2}
 	pool, _ := openDatabase(t)
 	for _, framework := range frameworks {
 		for name, c := range map[string]struct {
 			firstCommitFails bool
-			want             map[reply]int
+			runs             int64
+			want             []map[reply]int // one of them
 		}{
-			"first commits":      {false, map[reply]int{paidNow: 1, paidBefore: duplicates - 1}},
-			"first commit fails": {true, map[reply]int{{500, idemhttp.TypeFailed, false}: 1, paidNow: 1, paidBefore: duplicates - 2}},
+			"first commits": {false, 1, []map[reply]int{allPaid}},
+			// The store looks the claim up after a failed commit. By then a duplicate may have paid.
+			"first commit fails": {true, 2, []map[reply]int{oneFailed, allPaid}},
 		} {
 			t.Run(framework+"/"+name, func(t *testing.T) {
 				var arrivals, runs atomic.Int64
@@ -74,7 +78,8 @@ func TestDuplicatesOnTwoReplicasPayOnce(t *testing.T) {
 				for range duplicates {
 					got[<-replies]++
 				}
-				assert.Equal(t, c.want, got)
+				assert.Contains(t, c.want, got)
+				assert.Equal(t, c.runs, runs.Load())
 				assert.Equal(t, 1, paymentsOf(t, pool))
 			})
 		}
