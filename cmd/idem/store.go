@@ -10,10 +10,8 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 
-	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -100,15 +98,17 @@ func (a *app) withSQLStore(ctx context.Context, of subject, use func(*sqlstore.S
 	return use(a.newSQLStore(db, addr))
 }
 
-// warnOfRowSecurity warns that PostgreSQL may hide rows, which it does without an error. If the check
-// fails, the command goes on, since its own statements tell what is wrong.
+// warnOfRowSecurity warns that PostgreSQL may hide rows, which it does without an error.
 func (a *app) warnOfRowSecurity(ctx context.Context, db *sql.DB, tables []string) {
 	const query = `SELECT coalesce(string_agg(name, ' and '), '') FROM unnest($2::text[]) name
 		WHERE row_security_active(to_regclass(concat(quote_ident(nullif($1, '')) || '.', name))::oid)`
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	var secured string
-	if err := db.QueryRowContext(ctx, query, a.schema, tables).Scan(&secured); err == nil && secured != "" {
+	switch err := db.QueryRowContext(ctx, query, a.schema, tables).Scan(&secured); {
+	case err != nil:
+		a.stderr.printf("idem: warning: can't tell whether row security hides rows from this user: %v", err)
+	case secured != "":
 		a.stderr.printf("idem: warning: row security may hide rows of %s from this user; "+
 			"to see all, connect as a user with BYPASSRLS", secured)
 	}
@@ -124,7 +124,7 @@ func connectSQL(ctx context.Context, addr *address, createFile bool) (db *sql.DB
 	case "postgres", "postgresql":
 		db, err = openDB(postgresConnector(addr))
 	case "mysql", "vitess":
-		db, err = openDB(mysqlConnector(addr))
+		db, err = openMySQL(ctx, addr)
 	case "sqlite":
 		db, err = openSQLite(addr.path, createFile)
 	default:
@@ -209,41 +209,6 @@ func postgresURL(addr *address) (string, error) {
 		user += "@"
 	}
 	return strings.TrimSuffix("postgres://"+user+strings.Join(addr.hosts, ",")+"/"+path+"?"+addr.query(), "?"), err
-}
-
-// vitessShard matches the shard in KEYSPACE:SHARD or KEYSPACE/SHARD. A tablet type may follow, as in @replica.
-var vitessShard = regexp.MustCompile(`[:/][^@]*`)
-
-func mysqlConnector(addr *address) (driver.Connector, error) {
-	tlsConfig, err := addr.takeTLS()
-	if err := cmp.Or(err, addr.checkOneHost()); err != nil {
-		return nil, err
-	}
-	password := cmp.Or(addr.take("password"), addr.password) // the driver would send it as a variable
-	dsn := addr.dsn
-	if dsn == "" {
-		dsn = "tcp(" + addr.hostPorts("3306")[0] + ")/" + url.PathEscape(addr.path) + "?" + addr.query()
-	}
-	config, err := mysql.ParseDSN(dsn)
-	if err != nil {
-		return nil, exitError{err, exitUsage}
-	}
-	if addr.scheme == "vitess" && addr.allShards {
-		config.DBName = vitessShard.ReplaceAllString(config.DBName, "")
-	}
-	if config.DBName == "" {
-		return nil, exitErrorf(exitUsage, "the URL names no database, as in %s://HOST/DATABASE", addr.scheme)
-	}
-	if err := checkVariables(config.Params, "tls=true, or tls=skip-verify, which doesn't verify the server"); err != nil {
-		return nil, err
-	}
-	if tlsConfig != nil {
-		tlsConfig.InsecureSkipVerify = config.TLSConfig == "skip-verify" && tlsConfig.RootCAs == nil
-		config.TLS, config.AllowFallbackToPlaintext = tlsConfig, config.AllowFallbackToPlaintext && config.TLSConfig == ""
-	}
-	config.User, config.Passwd = cmp.Or(addr.user, config.User), cmp.Or(password, config.Passwd)
-	config.Logger = &mysql.NopLogger{} // it repeats the errors that the calls return
-	return mysql.NewConnector(config)
 }
 
 func openSQLite(file string, create bool) (*sql.DB, error) {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"database/sql"
 	"net/url"
 	"strings"
 	"testing"
@@ -42,4 +43,33 @@ func TestRowSecurityGivesOneWarning(t *testing.T) {
 
 	require.Empty(t, d.run(t, 0, ofBilling("show", "m")...).stderr, "the owner is exempt")
 	require.Empty(t, d.run(t, 0, "outbox", "parked", "events").stderr)
+}
+
+func TestAFailedCheckOfRowSecurityGivesAWarning(t *testing.T) {
+	t.Parallel()
+	storeURL, user := testkit.PostgresDatabase(t), testkit.Name()
+	db, err := sql.Open("pgx", storeURL)
+	require.NoError(t, err)
+	d := newDatabase(t, "postgres", storeURL, "", db).migrated(t)
+	begun(t, d.store, messageClaim("m"))
+	d.exec(t, "REVOKE EXECUTE ON FUNCTION row_security_active(oid) FROM PUBLIC")
+	d.exec(t, "CREATE USER "+user+" PASSWORD 'secret' IN ROLE pg_read_all_data")
+	defer d.exec(t, "DROP USER "+user)
+
+	out := d.withURL(t, func(u *url.URL) { u.User = url.UserPassword(user, "secret") }).run(t, 0, ofBilling("show", "m")...)
+	require.Regexp(t, "can't tell whether row security hides rows.*permission denied", out.stderr)
+	require.Contains(t, out.stdout, "unfinished")
+}
+
+func TestAColonInADatabaseOfMySQLIsNoShard(t *testing.T) {
+	t.Parallel()
+	other := newMySQL(t).migrated(t)
+	name := other.schema + ":-40"
+	other.exec(t, "CREATE DATABASE `"+name+"`")
+	defer other.exec(t, "DROP DATABASE `"+name+"`")
+	begun(t, other.store, messageClaim("m"))
+
+	sh := other.withURL(t, func(u *url.URL) { u.Path = name })
+	sh.run(t, 0, "migrate")
+	sh.run(t, exitNotFound, ofBilling("show", "m")...)
 }

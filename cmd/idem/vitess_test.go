@@ -64,6 +64,12 @@ func TestClaimsIgnoreTheShardOfVitess(t *testing.T) {
 		sh.run(t, 0, "outbox", "stats")
 		require.Equal(t, "claims: ok\noutbox: ok\n", sh.run(t, 0, "doctor").stdout)
 	}
+	for _, store := range []string{"mysql://root@" + host + "/four:-40", "root@tcp(" + host + ")/four:c0-"} {
+		sh := shell{env: []string{"IDEM_STORE=" + store}}
+		require.Equal(t, ids, field(sh.json(t, 0, ofBilling("show", ids...)...), "id"))
+		require.Len(t, sh.json(t, 0, "claims", "unfinished"), 1)
+		sh.run(t, 0, "outbox", "stats")
+	}
 	d.run(t, 0, ofBilling("complete", "running", "--yes")...)
 	require.Empty(t, d.json(t, 0, "claims", "unfinished"))
 	d.run(t, 0, append(ofBilling("forget", ids...), "--yes")...)
