@@ -53,6 +53,7 @@ func TestAWrongCommandLineIsNamed(t *testing.T) {
 		"doctor --store redis://HOST?tls=yes":                 "true or false",
 		"doctor --store redis://HOST?tls_ca=":                 "has no value",
 		"migrate --store postgres://u@HOST/":                  "names no database",
+		"claims unfinished --store vitess://HOST/:-40":        "names no database",
 		"doctor --store redis://HOST/db":                      "invalid database number",
 		"outbox stats --store redis://HOST":                   "no outbox",
 		"dlq redrive dead --broker redis://HOST":              "needs --to",

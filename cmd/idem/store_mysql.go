@@ -27,6 +27,9 @@ func openMySQL(ctx context.Context, addr *address) (*sql.DB, error) {
 			config.DBName = vitessShard.ReplaceAllString(config.DBName, "")
 		}
 	}
+	if config.DBName == "" {
+		return nil, exitErrorf(exitUsage, "the URL names no database, as in %s://HOST/DATABASE", addr.scheme)
+	}
 	return openDB(mysql.NewConnector(config))
 }
 
@@ -61,9 +64,6 @@ func mysqlConfig(addr *address) (*mysql.Config, error) {
 	config, err := mysql.ParseDSN(dsn)
 	if err != nil {
 		return nil, exitError{err, exitUsage}
-	}
-	if config.DBName == "" {
-		return nil, exitErrorf(exitUsage, "the URL names no database, as in %s://HOST/DATABASE", addr.scheme)
 	}
 	if err := checkVariables(config.Params, "tls=true, or tls=skip-verify, which doesn't verify the server"); err != nil {
 		return nil, err
