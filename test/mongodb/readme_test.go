@@ -64,12 +64,12 @@ func TestTheConsumerDebitsAndPublishesOnceForADuplicate(t *testing.T) {
 	send("1", first)
 	send("2", second)
 	require.JSONEq(t, second, string(testkit.Receive(t, "the second event", events).Body))
+	testkit.Eventually(t, "the outbox is empty", func() bool { return count(t, db, "idem_outbox") == 0 })
 	require.NoError(t, stop())
 
 	var account struct{ Cents int }
 	require.NoError(t, db.Collection("accounts").FindOne(ctx, bson.M{"_id": "ann"}).Decode(&account))
 	require.Equal(t, -570, account.Cents)
-	require.Zero(t, count(t, db, "idem_outbox"))
 }
 
 func TestWithTxJoinsTheHandlersTransactionOrBeginsItsOwn(t *testing.T) {

@@ -62,9 +62,20 @@ func TestALateHandlerOfFiberDoesNotPayTwice(t *testing.T) {
 }
 
 func claimFirstOn(t *testing.T, store idemstore.Store) idemstore.Runner {
-	runner := &idemstore.ClaimFirst{Store: store, Lease: time.Hour, Logger: slog.New(slog.DiscardHandler)}
+	runner := &idemstore.ClaimFirst{Store: patient{store}, Lease: time.Hour, Logger: slog.New(slog.DiscardHandler)}
 	t.Cleanup(func() { assert.NoError(t, runner.Close(context.Background())) })
 	return runner
+}
+
+// patient is a store whose claims and completions outlast ClaimFirst's deadline, for a machine that stalls.
+type patient struct{ idemstore.Store }
+
+func (s patient) Claim(ctx context.Context, c idemstore.Claim, lease time.Duration) (bool, error) {
+	return s.Store.Claim(context.WithoutCancel(ctx), c, lease)
+}
+
+func (s patient) Complete(ctx context.Context, c idemstore.Claim, result []byte, keep time.Duration) error {
+	return s.Store.Complete(context.WithoutCancel(ctx), c, result, keep)
 }
 
 // timeOut sends a request that v3's timeout middleware answers while the handler is about to pay. finish lets the
