@@ -2,12 +2,9 @@ package mongostore
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/binary"
 	"fmt"
 	"maps"
 	"math"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -16,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore/internal/sqloutbox"
 )
 
 // The states of an event.
@@ -58,19 +56,9 @@ func insertEvent(outbox string, m idemoutbox.Message) mongo.WriteModel {
 		c.Headers = append(c.Headers, header{name, m.Headers[name]})
 	}
 	return mongo.NewUpdateOneModel().SetUpsert(true).SetFilter(bson.M{"_id": bson.NewObjectID()}).SetUpdate(bson.M{
-		"$set":         newEvent{Outbox: outbox, Content: c, Size: int64(m.Size()), Lane: laneOf(m.Key), State: pending},
+		"$set":         newEvent{Outbox: outbox, Content: c, Size: int64(m.Size()), Lane: sqloutbox.LaneOf(m.Key), State: pending},
 		"$currentDate": bson.M{"seq": bson.M{"$type": "timestamp"}, "created_at": true},
 	})
-}
-
-// laneOf returns the positive number under which a key is indexed, as in the SQL outboxes. Keys that collide
-// merely share their order.
-func laneOf(key string) int64 {
-	if key == "" {
-		return 1 + rand.Int64N(math.MaxInt64)
-	}
-	sum := sha256.Sum256([]byte(key))
-	return max(int64(binary.BigEndian.Uint64(sum[:])>>1), 1)
 }
 
 // counterBits is the width of a timestamp's counter, which the server keeps within an int32.

@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore/internal/sqloutbox"
 )
 
 // Fetch implements idemoutbox.Store. It chooses the messages before it reads their bodies.
@@ -116,7 +117,7 @@ func (p *page) wantsRuns() bool {
 func (q *queue) chooseRuns(ctx context.Context, p *page) error {
 	open := make(map[int64]bool)
 	for _, key := range p.Focus.Keys {
-		open[laneOf(key)] = true
+		open[sqloutbox.LaneOf(key)] = true
 	}
 	limit := min(p.Limit-len(p.positions)+len(open), len(open)*min(p.Focus.Depth, p.Limit))
 	runs, err := aggregate[candidate](ctx, q.events, byLane, limit,

@@ -3,13 +3,13 @@ package mongostore
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/idemstore/internal/sqloutbox"
 )
 
 // Acquire implements idemoutbox.Store.
@@ -49,7 +49,7 @@ func (q *queue) Fail(ctx context.Context, token string, failures []idemoutbox.Fa
 	}
 	updates := make([]mongo.WriteModel, len(failures))
 	for i, f := range failures {
-		fields := bson.M{"state": retrying, "attempts": f.Attempts, "last_error": literal(errorText(f.Error)), "retry_at": fromNow(f.Backoff)}
+		fields := bson.M{"state": retrying, "attempts": f.Attempts, "last_error": literal(sqloutbox.ErrorText(f.Error)), "retry_at": fromNow(f.Backoff)}
 		if f.Park {
 			fields["state"] = parked
 		}
@@ -65,11 +65,4 @@ func (q *queue) Fail(ctx context.Context, token string, failures []idemoutbox.Fa
 		_, err := q.events.BulkWrite(ctx, updates)
 		return err
 	}))
-}
-
-const maxErrorSize = 2000
-
-// errorText makes any error short, valid UTF-8.
-func errorText(text string) string {
-	return strings.ToValidUTF8(text[:min(len(text), maxErrorSize)], "?")
 }

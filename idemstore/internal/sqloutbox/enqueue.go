@@ -47,7 +47,7 @@ func (t *Table) insert(msgs []idemoutbox.Message) (sql string, args []any) {
 	rows := make([]string, len(msgs))
 	for i, m := range msgs {
 		row := []string{now}
-		for _, value := range []any{t.name, m.ID, m.Topic, m.Key, encodeHeaders(m.Headers), m.Body, int64(m.Size()), laneOf(m.Key)} {
+		for _, value := range []any{t.name, m.ID, m.Topic, m.Key, encodeHeaders(m.Headers), m.Body, int64(m.Size()), LaneOf(m.Key)} {
 			placeholder := t.dialect.placeholder(len(args) + 1)
 			if text, ok := value.(string); ok && t.dialect.hexText {
 				placeholder, value = "UNHEX(?)", hex.EncodeToString([]byte(text))
@@ -60,10 +60,10 @@ func (t *Table) insert(msgs []idemoutbox.Message) (sql string, args []any) {
 		" (created_at, outbox, id, topic, msg_key, headers, body, size, lane) VALUES " + strings.Join(rows, ", "), args
 }
 
-// laneOf returns the positive number under which a key is indexed. It is part of the stored
+// LaneOf returns the positive number under which a key is indexed. It is part of the stored
 // format. Scans go by a hash, because by the key itself they would never end while keys keep
 // rising, as order numbers do. Keys that collide merely share their order.
-func laneOf(key string) int64 {
+func LaneOf(key string) int64 {
 	if key == "" {
 		return 1 + rand.Int64N(math.MaxInt64)
 	}

@@ -94,7 +94,7 @@ func (t *Table) chooseNew(ctx context.Context, p *page) error {
 		}
 	}
 	for _, key := range p.Focus.Keys {
-		lanes = append(lanes, laneOf(key))
+		lanes = append(lanes, LaneOf(key))
 	}
 	slices.Sort(lanes)
 	return t.chooseRuns(ctx, p, slices.Compact(lanes))

@@ -58,7 +58,7 @@ func (t *Table) Fail(ctx context.Context, token string, failures []idemoutbox.Fa
 	stamps := fetchedStamps(ctx)
 	var locked []int64
 	for f, seqs := range alike {
-		c.params = params{"state": "retrying", "attempts": f.Attempts, "error": errorText(f.Error), "micros": f.Backoff.Microseconds()}
+		c.params = params{"state": "retrying", "attempts": f.Attempts, "error": ErrorText(f.Error), "micros": f.Backoff.Microseconds()}
 		if f.Park {
 			c.params["state"] = "parked"
 		}
@@ -126,8 +126,8 @@ func (s stamps) of(seqs []int64) ([]int64, bool) {
 	return known, !slices.Contains(known, 0)
 }
 
-// errorText makes any error storable. One that the database refused would stop the relay.
-func errorText(text string) string {
+// ErrorText makes any error storable. One that the database refused would stop the relay.
+func ErrorText(text string) string {
 	text = text[:min(len(text), maxErrorSize)]
 	return strings.ToValidUTF8(strings.ReplaceAll(text, "\x00", "?"), "?")
 }

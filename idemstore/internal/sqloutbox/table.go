@@ -1,5 +1,5 @@
 // Package sqloutbox is the outbox of pgstore and sqlstore: all of its SQL and rules, behind
-// the few calls in which their drivers differ.
+// the few calls in which their drivers differ. mongostore shares [LaneOf] and [ErrorText].
 //
 // Modules that are upgraded separately import it, so its signatures stay compatible.
 package sqloutbox
