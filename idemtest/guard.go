@@ -52,7 +52,7 @@ type guardTest struct {
 }
 
 func newGuardTest(t testing.TB, g idem.IdempotencyGuard) *guardTest {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), later)
 	t.Cleanup(cancel)
 	return &guardTest{TB: t, IdempotencyGuard: g, ctx: ctx}
 }

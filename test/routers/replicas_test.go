@@ -34,22 +34,21 @@ func connectReplica(t *testing.T, dsn string) (*service, idemstore.Runner) {
 // The first handler doesn't return before all duplicates have reached their endpoints.
 func TestDuplicatesOnTwoReplicasPayOnce(t *testing.T) {
 	const duplicates = 20
-	allPaid := map[reply]int{paidNow: 1, paidBefore: duplicates - 1}
-	oneFailed := map[reply]int{{500, idemhttp.TypeFailed, false}: 1, paidNow: 1, paidBefore: duplicates - 2}
 	pool, _ := openDatabase(t)
 	for _, framework := range frameworks {
 		for name, c := range map[string]struct {
 			firstCommitFails bool
 			runs             int64
-			want             []map[reply]int // one of them
+			want             map[reply]int
 		}{
-			"first commits": {false, 1, []map[reply]int{allPaid}},
-			// The store looks the claim up after a failed commit. By then a duplicate may have paid.
-			"first commit fails": {true, 2, []map[reply]int{oneFailed, allPaid}},
+			"first commits":      {false, 1, map[reply]int{paidNow: 1, paidBefore: duplicates - 1}},
+			"first commit fails": {true, 2, map[reply]int{{500, idemhttp.TypeFailed, false}: 1, paidNow: 1, paidBefore: duplicates - 2}},
 		} {
 			t.Run(framework+"/"+name, func(t *testing.T) {
 				var arrivals, runs atomic.Int64
 				allArrived := make(chan struct{})
+				anyReply, replied := context.WithCancel(t.Context())
+				defer replied()
 				policy := idemhttp.Policy{Wait: testkit.Patience, Scope: func(*http.Request) string {
 					if arrivals.Add(1) == duplicates {
 						close(allArrived)
@@ -61,7 +60,11 @@ func TestDuplicatesOnTwoReplicasPayOnce(t *testing.T) {
 					s, runner := connectReplica(t, pool.Config().ConnString())
 					s.work = func(ctx context.Context) error {
 						defer waitFor(t, allArrived)
-						return insertPayment(ctx, t, s.pool, runs.Add(1) == 1 && c.firstCommitFails)
+						first := runs.Add(1) == 1
+						if !first && c.firstCommitFails { // or the failed request could find this payment, and replay it
+							<-anyReply.Done()
+						}
+						return insertPayment(ctx, t, s.pool, first && c.firstCommitFails)
 					}
 					url := routers[framework](s, endpointFor(t, runner, t.Name(), policy)).start(t)
 					for range duplicates / 2 {
@@ -70,6 +73,7 @@ func TestDuplicatesOnTwoReplicasPayOnce(t *testing.T) {
 							if got.status == http.StatusCreated {
 								assert.Equal(t, 1, paymentsOf(t, pool), "a success comes after its payment")
 							}
+							replied()
 							replies <- got
 						}()
 					}
@@ -78,7 +82,7 @@ func TestDuplicatesOnTwoReplicasPayOnce(t *testing.T) {
 				for range duplicates {
 					got[<-replies]++
 				}
-				assert.Contains(t, c.want, got)
+				assert.Equal(t, c.want, got)
 				assert.Equal(t, c.runs, runs.Load())
 				assert.Equal(t, 1, paymentsOf(t, pool))
 			})
