@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261229073405-c40c5cdc90dd
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229053730-45827b795f29
+	github.com/idem-go/idem v0.0.0-20261229084418-18d15717b5da
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229074709-099d84408301
 	gorm.io/gorm v1.31.2
 )
 

@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemkafka
 go 1.26.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261229073405-c40c5cdc90dd
+	github.com/idem-go/idem v0.0.0-20261229084418-18d15717b5da
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.3
 	github.com/twmb/franz-go/pkg/kfake v0.0.0-20260918054303-01f206a7e32c
