@@ -102,18 +102,20 @@ func TestASetComparesKeysWithEqualHashes(t *testing.T) {
 }
 
 func TestAGroupOfSlotsThatIsFullGoesOnInTheNext(t *testing.T) {
+	const spread = 600 // keys with their own hashes, which make the table grow
 	set := NewSet(seed, 1000)
-	for i := range 600 {
+	for i := range spread {
 		set.Add(key(fmt.Sprint(i), ""))
 	}
 	last := uint64(1<<64 - 1) // in the last group, so the next one is the first
-	for i := range set.room - 600 {
-		set.Add(keyWithHash(i+1000, last))
+	for i := spread; i < set.room; i++ {
+		set.Add(keyWithHash(i, last))
 	}
-	for i := range set.room - 600 {
-		require.True(t, has(set, keyWithHash(i+1000, last)))
+	for i := spread; i < set.room; i++ {
+		require.True(t, has(set, keyWithHash(i, last)))
 	}
-	require.False(t, has(set, keyWithHash(0, last)))
+	// This id was never added. One that was may be found under any hash, if its tag lies on the way.
+	require.False(t, has(set, keyWithHash(set.room, last)))
 }
 
 func TestAnIDIsNotTheDigestOfALongOne(t *testing.T) {
