@@ -12,18 +12,19 @@ import (
 
 func TestOffsetsAreASet(t *testing.T) {
 	const size = 60
+	random := rand.New(rand.NewPCG(1, 1))
 	for range 500 {
 		var o offsets
 		var want [size]bool
 		for range 12 {
-			if rand.N(4) == 0 {
-				end := rand.N(int64(size))
+			if random.IntN(4) == 0 {
+				end := random.Int64N(size)
 				o = o.until(end)
 				clear(want[end:])
 				continue
 			}
-			s := span{rand.N(int64(size)), 0}
-			s.to = s.from + 1 + rand.N(size-s.from)
+			s := span{random.Int64N(size), 0}
+			s.to = s.from + 1 + random.Int64N(size-s.from)
 			o = o.add(s)
 			for i := s.from; i < s.to; i++ {
 				want[i] = true
