@@ -3,6 +3,7 @@ package idemkafka
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"strings"
 	"sync/atomic"
@@ -105,6 +106,28 @@ func TestWhatMayPassIsLoggedAndShowsInTheStatus(t *testing.T) {
 	})
 }
 
+func TestRunIsNeverConsumingWithoutABroker(t *testing.T) {
+	t.Parallel()
+	opts := []kgo.Opt{kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.Dialer(func(context.Context, string, string) (net.Conn, error) {
+		return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+	})}
+	waitsForARecord := func(s *Source) bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.changed != nil
+	}
+	for range 100 { // the start is over in a moment
+		deadline := time.Now().Add(testkit.Patience)
+		r, source := &Receiver{Handle: succeed, Logger: slog.New(slog.DiscardHandler)}, make(chan *Source, 1)
+		stop := testkit.Start(t, func(ctx context.Context) error { return Run(ctx, opts, r, 1, func(s *Source) { source <- s }) })
+		for s := testkit.Receive(t, "Run is to make its source", source); !waitsForARecord(s); {
+			require.False(t, r.Status().Consuming)
+			require.True(t, time.Now().Before(deadline), "Run is to wait for a record")
+		}
+		require.NoError(t, stop())
+	}
+}
+
 func TestOneMissingTopicOfTwoIsOnlyLogged(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c, log := newCluster(t, 1), &testkit.Log{}
@@ -120,9 +143,10 @@ func TestAQuotaIsNoOutage(t *testing.T) {
 		c, log := newCluster(t, 1), &testkit.Log{}
 		r := &Receiver{Handle: succeed, Logger: warnings(log)}
 		wires := &wires{c: c}
+		c.produce(0, "", "a")
 		m := c.joinWith([]kgo.Opt{wires.dialer()}, WithLogger(warnings(log)))
 		m.consume(r)
-		testkit.Eventually(t, "the member is to be ready", func() bool { return r.Status().Consuming })
+		c.waitForCommit(0, 1) // Status can't tell: a Consume counts as consuming until its first Next has made the link
 		hooks{m.Source}.OnBrokerThrottle(kgo.BrokerMetadata{}, 20*time.Second, true)
 		defer wires.hang()() // as a broker mutes the connection
 		log.Await(t, "consumer_byte_rate")

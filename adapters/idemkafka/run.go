@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -58,7 +59,22 @@ func Run(ctx context.Context, clientOpts []kgo.Opt, r *Receiver, workers int, op
 	if len(optValue[[]string](client, kgo.ConsumeTopics)) == 0 {
 		return invalid("the client's options name no topic: add kgo.ConsumeTopics")
 	}
-	return r.Consume(ctx, workers, s.Next)
+	return s.consume(ctx, r, workers)
+}
+
+// consume is r.Consume with Next. A Consume without a link counts as consuming, so one that is down
+// stands in until the source has its own, which needs the context of Next.
+func (s *Source) consume(ctx context.Context, r *Receiver, workers int) error {
+	standIn := r.NewLink(s.topics)
+	defer standIn.Close()
+	var linked sync.Once
+	return r.Consume(ctx, workers, func(ctx context.Context) (*Delivery, error) {
+		linked.Do(func() {
+			s.health.attach(ctx, s.topics)
+			standIn.Close()
+		})
+		return s.Next(ctx)
+	})
 }
 
 // hasShareGroup asks the client's validation, since options can't be read before a client is made.
