@@ -4,7 +4,7 @@ go 1.24.0
 
 require (
 	github.com/idem-go/idem v0.0.0-20261229084418-18d15717b5da
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229074709-099d84408301
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229084420-c7317b89b855
 	gorm.io/gorm v1.31.2
 )
 
