@@ -128,6 +128,38 @@ func TestRunIsNeverConsumingWithoutABroker(t *testing.T) {
 	}
 }
 
+func TestARunThatEndsAtOnceLeavesNoLinkDown(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c, r := newCluster(t, 1), &Receiver{Handle: succeed}
+		c.produce(0, "", "a")
+		ended, end := context.WithCancel(t.Context())
+		end()
+		require.NoError(t, Run(ended, c.opts(), r, 1))
+		c.run(c.opts(), r)
+		c.waitForCommit(0, 1)
+		assert.True(t, r.Status().Consuming)
+	})
+}
+
+func TestRunIsNotConsumingWhileItDrainsAfterAFatalError(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c, source := newCluster(t, 1), make(chan *Source, 1)
+		c.produce(0, "", "a")
+		finished, finish := context.WithCancel(t.Context())
+		defer finish()
+		r := &Receiver{Drain: time.Hour, Logger: slog.New(slog.DiscardHandler), Handle: func(context.Context, *Delivery) error {
+			<-finished.Done()
+			return nil
+		}}
+		stop := testkit.Start(t, func(ctx context.Context) error { return Run(ctx, c.opts(), r, 2, func(s *Source) { source <- s }) })
+		testkit.Eventually(t, "the handler is to run", func() bool { s := r.Status(); return s.Running == 1 && s.Consuming })
+		(<-source).report(topic, 0, kerr.TopicAuthorizationFailed)
+		testkit.Eventually(t, "the error is to show", func() bool { s := r.Status(); return s.Running == 1 && !s.Consuming })
+		finish()
+		require.ErrorIs(t, stop(), kerr.TopicAuthorizationFailed)
+	})
+}
+
 func TestOneMissingTopicOfTwoIsOnlyLogged(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c, log := newCluster(t, 1), &testkit.Log{}
