@@ -1,6 +1,7 @@
 package idemredis
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +14,10 @@ import (
 	"github.com/idem-go/idem"
 )
 
-var errUnconfirmed = errors.New("the entry was not confirmed")
+var (
+	errUnconfirmed = errors.New("the entry was not confirmed")
+	errRedirected  = errors.New("the cluster has redirected each attempt, as it does while the stream's slot is migrating")
+)
 
 // replication is the arguments of WAIT. The zero value waits for no replica.
 type replication struct {
@@ -112,7 +116,13 @@ func (w writer) onPrimary(ctx context.Context, stream string, use func(redis.Pip
 	if single, ok := w.client.(*redis.Client); ok {
 		return use(single.Pipeline())
 	}
-	return w.client.Watch(ctx, func(tx *redis.Tx) error { return use(tx.Pipeline()) }, stream)
+	// After its last redirect, a cluster client's Watch returns nil without having called the function.
+	result := errRedirected
+	err := w.client.Watch(ctx, func(tx *redis.Tx) error {
+		result = use(tx.Pipeline())
+		return result
+	}, stream)
+	return cmp.Or(err, result)
 }
 
 // send makes one round trip for the entries, and for their replication.
