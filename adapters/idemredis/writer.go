@@ -95,10 +95,9 @@ func (w writer) addByStream(ctx context.Context, entries []*redis.XAddArgs) []er
 func (w writer) addToStream(ctx context.Context, stream string, entries []*redis.XAddArgs) (results []error) {
 	err := w.onPrimary(ctx, stream, func(pipeline redis.Pipeliner) error {
 		present := w.wait.enqueue(ctx, pipeline)
-		if _, err := pipeline.Exec(ctx); err != nil {
-			return err
-		}
-		if err := present(); err != nil {
+		_, err := pipeline.Exec(ctx)
+		// A demoted primary gets the entries anyway, since only its READONLY makes the client connect anew.
+		if err = cmp.Or(err, present()); err != nil && !redis.HasErrorPrefix(err, "WAIT cannot be used with replica") {
 			return err
 		}
 		results = w.send(ctx, pipeline, entries)

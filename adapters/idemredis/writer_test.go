@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -81,6 +82,34 @@ func TestWaitConfirmsNothingThatAFailoverLoses(t *testing.T) {
 	d := s.next(src, "b")
 	require.ErrorContains(t, d.Reject(t.Context(), errHandler), "0 of 1 replicas")
 	require.Equal(t, d.Msg().ID, s.pending()[0].ID)
+}
+
+// A name in DNS or a load balancer leads to the new primary, but open connections stay with the old one.
+func TestWaitLeavesADemotedPrimary(t *testing.T) {
+	t.Parallel()
+	server := newServer(t)
+	server.start("--appendonly", "no")
+	s := server.scene()
+	replica := s.addReplica(s.rdb.(*redis.Client))
+	var target atomic.Pointer[scene]
+	dial := func(ctx context.Context, network, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, target.Load().rdb.(*redis.Client).Options().Addr)
+	}
+	type wrapper struct{ *redis.Client }
+	for i, rdb := range []redis.UniversalClient{newClient(t, &redis.Options{Dialer: dial}), wrapper{newClient(t, &redis.Options{Dialer: dial})}} {
+		publish := func() error {
+			return NewPublisher(rdb).WithWait(1, testkit.Patience).Publish(t.Context(), []idemoutbox.Message{{Topic: s.stream}})[0]
+		}
+		target.Store(replica)
+		require.Error(t, publish())
+		target.Store(s)
+		require.NoError(t, publish())
+		require.Equal(t, i+1, replica.length(s.stream))
+	}
+
+	require.NoError(t, replica.rdb.ConfigSet(t.Context(), "replica-read-only", "no").Err())
+	errs := NewPublisher(replica.rdb).WithWait(1, ample).Publish(t.Context(), []idemoutbox.Message{{Topic: s.stream}})
+	require.ErrorContains(t, errs[0], "WAIT", "a replica that takes writes confirms none")
 }
 
 func TestWaitAsksTheStreamsOwnNodeOfACluster(t *testing.T) {
