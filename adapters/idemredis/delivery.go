@@ -72,8 +72,8 @@ func (d *Delivery) Identity() (idem.Identity, error) {
 	return idem.IDAt(id, d.source.name()), err
 }
 
-// Ack acknowledges the entry. While Redis can't be reached it retries, until ctx ends or the entry
-// is lost.
+// Ack acknowledges the entry. While Redis can't be reached or refuses writes, it retries until ctx
+// ends or the entry is lost.
 func (d *Delivery) Ack(ctx context.Context) error { return d.settle(ctx, idem.Ack, d.ack) }
 
 func (d *Delivery) ack(ctx context.Context) error {

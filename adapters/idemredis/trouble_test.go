@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/internal/adapter/adaptertest"
 	"github.com/idem-go/idem/internal/testkit"
+	"github.com/idem-go/idem/internal/testproxy"
 )
 
 // server is a Redis of the test's own, which keeps its data when it is restarted.
@@ -182,6 +184,50 @@ func TestAnAckOutlastsAnOutage(t *testing.T) {
 	proxy.Restore()
 	require.NoError(t, <-acked)
 	require.Empty(t, s.pending())
+}
+
+func TestAnAckOutlastsTheRefusalsOfAFailover(t *testing.T) {
+	t.Parallel()
+	for refusal, commands := range map[string]struct{ begin, end []any }{
+		"NOREPLICAS": {[]any{"CONFIG", "SET", "min-replicas-to-write", 1}, []any{"CONFIG", "SET", "min-replicas-to-write", 0}},
+		"READONLY":   {[]any{"REPLICAOF", "127.0.0.1", testkit.FreePort(t)}, []any{"REPLICAOF", "NO", "ONE"}},
+	} {
+		t.Run(refusal, func(t *testing.T) {
+			server := newServer(t)
+			server.start("--appendonly", "no")
+			s := server.scene()
+			s.publish("a")
+			proxy := testproxy.New(t, "127.0.0.1:"+server.port)
+			refused := make(chan struct{})
+			signal := sync.OnceFunc(func() { close(refused) })
+			proxy.SetFilters(func() (requests, responses testproxy.Filter) {
+				watch := func(data []byte) ([]byte, bool) {
+					if strings.Contains(string(data), refusal) {
+						signal()
+					}
+					return data, false
+				}
+				return watch, watch
+			})
+			remote := &scene{t, newClient(t, &redis.Options{Addr: proxy.Addr(), MaxRetries: -1}), s.stream}
+			d := s.next(remote.source(long), "a")
+
+			require.NoError(t, s.rdb.Do(t.Context(), commands.begin...).Err())
+			acked := make(chan error, 1)
+			go func() { acked <- d.Ack(t.Context()); signal() }() // Redis 6.2 lets a script write without replicas
+			testkit.Receive(t, "the refusal", refused)
+			require.NoError(t, s.rdb.Do(t.Context(), commands.end...).Err())
+			require.NoError(t, <-acked)
+			require.Empty(t, s.pending())
+
+			s.publish("b")
+			d = s.next(s.source(long), "b")
+			require.NoError(t, s.rdb.Do(t.Context(), commands.begin...).Err())
+			d.keepUntil(time.Now().Add(short))
+			go func() { acked <- d.Ack(t.Context()) }()
+			_ = testkit.Receive(t, "the retries end when the entry is lost", acked)
+		})
+	}
 }
 
 func TestAnExtensionThatASilentServerMissesIsLogged(t *testing.T) {

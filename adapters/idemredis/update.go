@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -104,12 +103,8 @@ func updateError(word string) error {
 	}
 }
 
-// isTransient reports whether err may pass by itself, as in a restart or a failover.
+// isTransient reports whether err may pass by itself, as in a restart or a failover. It lists the
+// errors that don't, since each version of Redis words the others differently within a script.
 func isTransient(err error) bool {
-	var refusal redis.Error
-	if errors.As(err, &refusal) {
-		return slices.ContainsFunc([]string{"LOADING", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN", "BUSY"},
-			func(prefix string) bool { return redis.HasErrorPrefix(err, prefix) })
-	}
-	return err != nil && !errors.Is(err, adapter.ErrLost) && !errors.Is(err, redis.ErrClosed)
+	return !isDenied(err) && !redis.IsAuthError(err) && !errors.Is(err, adapter.ErrLost) && !errors.Is(err, redis.ErrClosed)
 }
