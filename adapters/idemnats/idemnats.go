@@ -37,6 +37,9 @@
 // The client's Fetch discards an empty message that has a header Status, and the rest of its batch.
 // Without a wrapper of the consumer, Run sends its own pull requests and handles such messages.
 //
+// Since nats.go 1.56, Fetch also drops what hasn't arrived within 2 seconds. Those messages come again
+// after AckWait, behind newer ones, and Run asks for smaller batches while the link is that slow.
+//
 // A dead letter is the message as the handler saw it, sent with js.PublishMsg. If your wrapper
 // decodes in Fetch, it must encode in PublishMsg. Give [NewDeadLetters] the plain client then,
 // since dead letters are already encoded.

@@ -46,7 +46,7 @@ type puller interface {
 
 func newPuller(js jetstream.JetStream, consumer jetstream.Consumer, link adapter.Link) puller {
 	if isWrapper(consumer) {
-		return wrapperPuller{conn: js.Conn(), consumer: consumer}
+		return &wrapperPuller{conn: js.Conn(), consumer: consumer}
 	}
 	return &directPuller{conn: js.Conn(), subject: consumerSubject(js, "MSG.NEXT", consumer.CachedInfo()), link: link}
 }

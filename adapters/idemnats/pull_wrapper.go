@@ -23,29 +23,46 @@ func isWrapper(consumer jetstream.Consumer) bool {
 type wrapperPuller struct {
 	conn     *nats.Conn
 	consumer jetstream.Consumer
+	maxBatch int // 0 until a fetch is late
 }
 
-func (p wrapperPuller) pull(_ context.Context, req pullRequest, deliver func(jetstream.Msg)) error {
+func (p *wrapperPuller) pull(_ context.Context, req pullRequest, deliver func(jetstream.Msg)) error {
 	opts := []jetstream.FetchOpt{jetstream.FetchMaxWait(req.Expires)}
 	if req.Group != "" {
 		opts = append(opts, jetstream.FetchPriorityGroup(req.Group))
 	}
-	sent, empty := time.Now(), true
+	if p.maxBatch > 0 {
+		req.Batch = min(req.Batch, p.maxBatch)
+	}
+	sent, received := time.Now(), 0
 	batch, err := p.consumer.Fetch(req.Batch, opts...)
 	if err != nil {
 		return err
 	}
 	for msg := range batch.Messages() {
-		empty = false
+		received++
 		deliver(wrapperMsg{Msg: msg, header: msg.Headers()})
 	}
+	took, timeout := time.Since(sent), req.Expires+clientPatience
+	p.resize(received, took, timeout)
 	switch err := batch.Error(); {
 	case errors.Is(err, jetstream.ErrPinIDMismatch):
 		return nil
-	case err == nil && empty && time.Since(sent) >= req.Expires+clientPatience:
+	case err == nil && received == 0 && took >= timeout:
 		return errors.Join(errNoResponse, p.conn.LastError())
 	default:
 		return err
+	}
+}
+
+// resize keeps a batch small enough to arrive in time. Since nats.go 1.56, Fetch gives up even while
+// messages arrive. On a slow link, the messages that it drops would make each later fetch late too.
+func (p *wrapperPuller) resize(received int, took, timeout time.Duration) {
+	switch {
+	case took >= timeout:
+		p.maxBatch = max(1, received/2)
+	case took < timeout/2 && received == p.maxBatch:
+		p.maxBatch += (p.maxBatch + 1) / 2
 	}
 }
 

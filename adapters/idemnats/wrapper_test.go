@@ -3,14 +3,18 @@ package idemnats
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"maps"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/internal/testkit"
+	"github.com/idem-go/idem/internal/testproxy"
 )
 
 // renamingJS looks for every consumer in one stream.
@@ -98,4 +102,67 @@ func TestAWrapperChangesAndSettlesMessages(t *testing.T) {
 	require.NoError(t, d.Ack(t.Context()))
 	require.Equal(t, []string{"BODY"}, js.acks.Items())
 	q.settled()
+}
+
+// A batch for all workers would take 4 seconds on this link.
+func TestAWrapperDrainsABacklogOnASlowLink(t *testing.T) {
+	testkit.Slow(t)
+	t.Parallel()
+	q := newQueue(t, withAckWait(10*time.Second))
+	const messages = 160
+	for range messages {
+		q.publishMsg(nil, make([]byte, 250_000))
+	}
+	proxy, url := testproxy.ForURL(t, q.url())
+	throttle := func(data []byte) ([]byte, bool) {
+		time.Sleep(time.Duration(len(data)) * time.Microsecond) // 1 MB/s
+		return data, false
+	}
+	proxy.SetFilters(func() (requests, responses testproxy.Filter) { return throttle, throttle })
+	var ran testkit.List
+	q.runOn(wrap(connectTo(t, url)), &Receiver{Handle: record(&ran, nil)}, 16)
+	for n := range messages {
+		testkit.Eventually(t, fmt.Sprint("more than ", n, " are handled"), func() bool { return len(ran.Items()) > n })
+	}
+	q.settled()
+}
+
+// pacedConsumer fetches in simulated time, and gives up on a batch as nats.go 1.56 does.
+type pacedConsumer struct {
+	jetstream.Consumer
+	perMessage time.Duration
+	msgs       pacedBatch
+	dropped    int
+}
+
+type pacedBatch chan jetstream.Msg
+
+func (b pacedBatch) Messages() <-chan jetstream.Msg { return b }
+func (pacedBatch) Error() error                     { return nil }
+
+func (c *pacedConsumer) Fetch(size int, _ ...jetstream.FetchOpt) (jetstream.MessageBatch, error) {
+	took := min(time.Duration(size)*c.perMessage, fetchTime+clientPatience)
+	time.Sleep(took)
+	c.msgs = make(chan jetstream.Msg, size)
+	for range took / c.perMessage {
+		c.msgs <- &directMsg{msg: new(nats.Msg)}
+	}
+	close(c.msgs)
+	c.dropped += size - len(c.msgs)
+	return c.msgs, nil
+}
+
+func TestAWrappersBatchFollowsTheSpeedOfTheLink(t *testing.T) {
+	js := connect(t)
+	synctest.Test(t, func(t *testing.T) {
+		consumer := &pacedConsumer{}
+		p := newPuller(js, consumer, nil)
+		for _, consumer.perMessage = range []time.Duration{250 * time.Millisecond, time.Millisecond} {
+			for range 20 {
+				require.NoError(t, p.pull(t.Context(), pullRequest{Batch: 16, Expires: fetchTime}, func(jetstream.Msg) {}))
+			}
+		}
+		require.Equal(t, 8, consumer.dropped, "only the first batch is too large")
+		require.Equal(t, 16, cap(consumer.msgs), "the batch is back at its full size")
+	})
 }
