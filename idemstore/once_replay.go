@@ -106,11 +106,20 @@ func lostField(v reflect.Value, depth int) (lost string) {
 	return ""
 }
 
+// usesJSONv2 says whether encoding/json is built on its version 2, which calls two more methods. That
+// is the default since Go 1.27.
+var usesJSONv2 = reflect.TypeFor[json.RawMessage]().PkgPath() == "encoding/json/jsontext"
+
 // encodesItself reports whether json.Marshal calls a method of v.
 func encodesItself(v reflect.Value) bool {
 	t := v.Type()
 	if v.CanAddr() && t.Kind() != reflect.Pointer {
 		t = reflect.PointerTo(t)
+	}
+	if usesJSONv2 {
+		if _, ok := t.MethodByName("MarshalJSONTo"); ok || t.Implements(reflect.TypeFor[encoding.TextAppender]()) {
+			return true
+		}
 	}
 	return t.Implements(reflect.TypeFor[json.Marshaler]()) || t.Implements(reflect.TypeFor[encoding.TextMarshaler]())
 }

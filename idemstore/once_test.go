@@ -2,6 +2,7 @@ package idemstore_test
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"math"
@@ -181,4 +182,19 @@ func TestOnceWarnsOfAResultThatIsReplayedAsAnotherValue(t *testing.T) {
 	assert.False(t, warnsOf(t, []byte{0xff}))
 	assert.False(t, warnsOf(t, (*receipt)(nil)))
 	assert.False(t, warnsOf(t, struct{ Name, sizeCache string }{"a protobuf message", "5"}))
+}
+
+type appended struct{ text string }
+
+func (a appended) AppendText(b []byte) ([]byte, error) { return append(b, a.text...), nil }
+
+func (a *appended) UnmarshalJSON(b []byte) error {
+	a.text = strings.Trim(string(b), `"`)
+	return nil
+}
+
+func TestOnceWarnsOfAResultWithAppendTextOnlyIfThisGoIgnoresIt(t *testing.T) {
+	stored, err := json.Marshal(appended{"5"})
+	require.NoError(t, err)
+	assert.Equal(t, string(stored) == "{}", warnsOf(t, appended{"5"}))
 }
