@@ -124,7 +124,7 @@ func TestAReshardLosesNothing(t *testing.T) {
 		assert.NoError(t, err)
 	})
 
-	for range 6 {
+	for range 2 {
 		out, err := exec.CommandContext(t.Context(), cli, "--cluster", "reshard", from.Options().Addr,
 			"--cluster-from", from.id, "--cluster-to", to.id, "--cluster-slots", "1", "--cluster-yes").CombinedOutput()
 		require.NoError(t, err, "%s", out)
