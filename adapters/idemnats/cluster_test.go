@@ -53,3 +53,27 @@ func (q *queue) limit(stream jetstream.Stream, maxMsgs int64, window time.Durati
 	q.awaitStream(config.Subjects[0])
 	return func() { q.updateStream(stream, func(c *jetstream.StreamConfig) { c.MaxMsgs = -1 }) }
 }
+
+// newReplicatedQueue is newClusterQueue with three replicas, if there is a cluster.
+func newReplicatedQueue(t testing.TB) (q *queue, replicas int) {
+	q = newClusterQueue(t)
+	q.limit(q.stream, -1, time.Minute)
+	q.configure(q.config)
+	info, err := q.stream.Info(t.Context())
+	require.NoError(t, err)
+	return q, info.Config.Replicas
+}
+
+func TestRunWarnsIfOnlyTheDeadLettersAreUnreplicated(t *testing.T) {
+	t.Parallel()
+	q, replicas := newReplicatedQueue(t)
+	dead, withDeadLetters := q.createDeadLetters()
+	warns := func() bool {
+		var logs testkit.Log
+		q.source(withDeadLetters, func(s *source) { s.logger = logs.Logger() })
+		return len(logs.Lines("WARN", "isn't replicated")) > 0
+	}
+	require.Equal(t, replicas > 1, warns())
+	q.limit(dead, -1, time.Minute) // which replicates it
+	require.False(t, warns())
+}

@@ -2,6 +2,7 @@ package idemnats_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"time"
@@ -29,8 +30,14 @@ func consume(ctx context.Context, url, stream, deadPrefix string) error {
 	if err != nil {
 		return err
 	}
-	_, err = js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: stream + "_DEAD", Subjects: []string{deadPrefix + ".>"}})
+	consumed, err := js.Stream(ctx, stream)
 	if err != nil {
+		return err
+	}
+	_, err = js.CreateStream(ctx, jetstream.StreamConfig{
+		Name: stream + "_DEAD", Subjects: []string{deadPrefix + ".>"}, Replicas: consumed.CachedInfo().Config.Replicas,
+	})
+	if err != nil && !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) { // an existing stream keeps its settings
 		return err
 	}
 	guard, err := idem.NewGenerational() // for several replicas: idemstore.NewGuard

@@ -58,7 +58,8 @@ func nilFunction(option string) Option {
 // message that fitted its stream fits one with the same size limit.
 //
 // Run checks at its start that a stream stores the dead letters, without the interest policy. It
-// warns if that stream deletes old messages when it is full.
+// warns if that stream deletes old messages when it is full, or if it is on one server while the
+// consumer is replicated.
 func WithDeadLetterPrefix(prefix string) Option {
 	return func(s *source) { s.deadLetters = &DeadLetters{prefix: prefix} }
 }

@@ -32,7 +32,8 @@ func (l *DeadLetters) open(ctx context.Context, s *source) error {
 	if err != nil {
 		return err
 	}
-	switch config := stream.CachedInfo().Config; {
+	config := stream.CachedInfo().Config
+	switch {
 	case config.Name == s.consumer.CachedInfo().Stream:
 		return fmt.Errorf("%w: the consumed stream %q stores these subjects, must be another stream", idem.ErrInvalidOption, config.Name)
 	case config.Retention == jetstream.InterestPolicy:
@@ -40,6 +41,10 @@ func (l *DeadLetters) open(ctx context.Context, s *source) error {
 	case evicts(config):
 		s.log(ctx, slog.LevelWarn, "idemnats: the dead-letter stream deletes old dead letters when it is full",
 			"stream", config.Name, "hint", "set DiscardNew, and with MaxMsgsPerSubject also DiscardNewPerSubject")
+	}
+	if cluster := s.consumer.CachedInfo().Cluster; cluster != nil && len(cluster.Replicas) > 0 && config.Replicas <= 1 {
+		s.log(ctx, slog.LevelWarn, "idemnats: the dead-letter stream isn't replicated, so one lost disk loses its dead letters",
+			"stream", config.Name, "hint", "give it the Replicas of the consumed stream")
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ package main
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"flag"
 	"fmt"
 	"log"
@@ -144,7 +145,9 @@ func openBroker(ctx context.Context, url string) (jetstream.JetStream, error) {
 		return nil, err
 	}
 	for name, subjects := range map[string]string{stream: "shop.*", stream + "_dead": deadPrefix + ".>"} {
-		if _, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: name, Subjects: []string{subjects}}); err != nil {
+		// In a cluster, ask for 3 replicas, or one lost disk loses the stream.
+		_, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: name, Subjects: []string{subjects}, Replicas: 1})
+		if err != nil && !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) { // an existing stream keeps its settings
 			return nil, err
 		}
 	}
