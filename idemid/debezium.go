@@ -38,9 +38,10 @@ func DebeziumChange(m Message) (string, error) {
 	if connector, _ := event.text("iodebeziumconnector"); connector == "mariadb" {
 		row = withoutSendingTime(row)
 	}
-	change := fmt.Appendf(nil, "%s,%s", event["source"], row)
+	// Since Go 1.27, fmt prints a missing json.RawMessage as null, so it gets plain bytes.
+	change := fmt.Appendf(nil, "%s,%s", []byte(event["source"]), []byte(row))
 	for _, name := range []string{"file", "row", "db", "schema", "table", "op"} {
-		change = fmt.Appendf(change, ",%s", event["iodebezium"+name])
+		change = fmt.Appendf(change, ",%s", []byte(event["iodebezium"+name]))
 	}
 	return fmt.Sprintf("%s-%x", position, sha256.Sum256(change)), nil
 }
@@ -55,7 +56,7 @@ func withoutSendingTime(data []byte) []byte {
 	var rest []byte
 	for _, name := range slices.Sorted(maps.Keys(envelope)) {
 		if name != "ts_ms" && name != "ts_us" && name != "ts_ns" {
-			rest = fmt.Appendf(rest, "%q:%s,", name, envelope[name])
+			rest = fmt.Appendf(rest, "%q:%s,", name, []byte(envelope[name]))
 		}
 	}
 	return rest

@@ -83,3 +83,10 @@ func FuzzOnlyEqualRowsFromMariaDBShareAnID(f *testing.F) {
 		}
 	})
 }
+
+// Stores keep this id: never change it.
+func TestDebeziumChangeHashesAMissingFieldAsEmpty(t *testing.T) {
+	id, err := idemid.DebeziumChange(message(`{"iodebeziumlsn":"77"}`))
+	require.NoError(t, err)
+	require.Equal(t, "77-66f7462689733e7b529f9c5eefe41c07f9e831c50365f2182021697788451378", id)
+}
