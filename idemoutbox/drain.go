@@ -94,7 +94,7 @@ func (r *relayRun) isStuck(stats Stats) bool {
 	return failing || err != nil
 }
 
-// failingLister is a Store that can tell whether a message is failing, as those of pgstore and sqlstore can.
+// failingLister is a Store that can tell whether a message is failing, as those of pgstore, sqlstore and mongostore can.
 type failingLister interface {
 	AllFailing(ctx context.Context) iter.Seq2[Record, error]
 }

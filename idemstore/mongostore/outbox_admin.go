@@ -3,6 +3,7 @@ package mongostore
 import (
 	"context"
 	"fmt"
+	"iter"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -35,12 +36,41 @@ func (q *queue) Stats(ctx context.Context) (stats idemoutbox.Stats, err error) {
 }
 
 // Parked implements idemoutbox.Admin.
-func (q *queue) Parked(ctx context.Context, after int64, limit int) (records []idemoutbox.Record, err error) {
+func (q *queue) Parked(ctx context.Context, after int64, limit int) ([]idemoutbox.Record, error) {
+	return q.list(ctx, parked, after, limit)
+}
+
+// AllFailing yields the messages that have failed and that the relay retries, oldest first, such as those for a
+// topic that doesn't exist. In an outage, good messages are among them. An error ends the sequence.
+func (o *Outbox) AllFailing(ctx context.Context) iter.Seq2[idemoutbox.Record, error] {
+	const pageSize = 100
+	return func(yield func(idemoutbox.Record, error) bool) {
+		for after := int64(0); ; {
+			records, err := o.queue.list(ctx, retrying, after, pageSize)
+			if err != nil {
+				yield(idemoutbox.Record{}, err)
+				return
+			}
+			for _, rec := range records {
+				if !yield(rec, nil) {
+					return
+				}
+				after = rec.Seq
+			}
+			if len(records) < pageSize {
+				return
+			}
+		}
+	}
+}
+
+// list returns a page of the messages that are parked, or of those that are retrying.
+func (q *queue) list(ctx context.Context, state string, after int64, limit int) (records []idemoutbox.Record, err error) {
 	err = q.events.alone(ctx, func(ctx context.Context) (err error) {
 		if limit < 1 {
 			return fmt.Errorf("the limit is %d, but must be at least 1", limit)
 		}
-		records, err = q.read(ctx, bson.M{"outbox": q.name, "state": parked, "seq": bson.M{"$gt": timestampOf(after)}}, byFailed, limit)
+		records, err = q.read(ctx, bson.M{"outbox": q.name, "state": state, "seq": bson.M{"$gt": timestampOf(after)}}, byFailed, limit)
 		return err
 	})
 	return records, q.wrapError("list messages", err)

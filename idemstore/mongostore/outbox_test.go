@@ -241,3 +241,28 @@ func TestACommitWakesTheRelay(t *testing.T) {
 	require.NoError(t, a.run(t.Context(), "k", func(ctx context.Context) error { return outbox.Enqueue(ctx, idemoutbox.Message{Topic: "paid"}) }))
 	testkit.Receive(t, "the event", published)
 }
+
+func TestAllFailingListsWhatTheRelayRetries(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	a.commitEvents(make([]string, 103)...)
+	records := a.fetch(everything)
+	a.failEvent(idemoutbox.Failure{Seq: records[0].Seq, Attempts: 1, Park: true})
+	var want, got []idemoutbox.Failure
+	for _, rec := range records[2:] {
+		want = append(want, idemoutbox.Failure{Seq: rec.Seq, Attempts: 1, Error: "no such topic"})
+	}
+	require.NoError(t, a.outbox.Fail(t.Context(), "$relay", want))
+	for rec, err := range a.outbox.AllFailing(t.Context()) {
+		require.NoError(t, err)
+		got = append(got, idemoutbox.Failure{Seq: rec.Seq, Attempts: rec.Attempts, Error: rec.LastError})
+	}
+	assert.Equal(t, want, got)
+
+	require.NoError(t, a.db.Client().Disconnect(t.Context()))
+	var last error
+	for _, err := range a.outbox.AllFailing(t.Context()) {
+		last = err
+	}
+	assert.ErrorIs(t, last, mongo.ErrClientDisconnected)
+}
