@@ -2,6 +2,7 @@ package mongostore
 
 import (
 	"errors"
+	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
@@ -46,4 +47,7 @@ func isLost(err error) bool {
 	return isRolledBack(err) && (hasCode(err, noSuchTransaction) || hasCode(err, notFromServer)) || errors.Is(err, sqlcommon.ErrNoResponse)
 }
 
-func isConflict(err error) bool { return isRolledBack(err) && !isLost(err) }
+// isConflict also reads the text, which is all that is left of an error that was formatted with %v.
+func isConflict(err error) bool {
+	return (isRolledBack(err) || strings.Contains(err.Error(), "(WriteConflict)")) && !isLost(err)
+}

@@ -94,6 +94,7 @@ func TestWhichFailuresUseAttempts(t *testing.T) {
 	require.NoError(t, a.run(t.Context(), "holder", func(ctx context.Context) error {
 		require.NoError(t, a.debit(ctx))
 		assert.Equal(t, 100, freeRetries(a, func(ctx context.Context) error { return fmt.Errorf("debit: %w", a.debit(ctx)) }), "a conflict")
+		assert.Equal(t, 100, freeRetries(a, func(ctx context.Context) error { return errors.New(a.debit(ctx).Error()) }), "a conflict's text")
 		return nil
 	}))
 	assert.Equal(t, 2, freeRetries(a, func(ctx context.Context) error {
@@ -104,6 +105,10 @@ func TestWhichFailuresUseAttempts(t *testing.T) {
 		_, err := a.db.Collection("payments").InsertOne(ctx, bson.M{"_id": "account"})
 		return err
 	}), "a write's error")
+	assert.Zero(t, freeRetries(a, func(ctx context.Context) error {
+		_, err := a.db.Collection("payments").InsertOne(ctx, bson.M{"_id": "account"})
+		return errors.New(err.Error())
+	}), "a duplicate key's text")
 	b, proxy := a.behindProxy()
 	lose(proxy, "insert", testproxy.CutResponse, func() bool { return true })
 	assert.Equal(t, 2, freeRetries(b, b.pay), "a lost connection")
