@@ -39,31 +39,35 @@ func (c collection) alone(ctx context.Context, call func(context.Context) error)
 	return c.timeout.Do(mongo.NewSessionContext(ctx, nil), call)
 }
 
-// migrate creates the indexes that are missing. They have the server's default names, so that it finds those
-// that were created with another tool.
-func (c collection) migrate(ctx context.Context, indexes ...mongo.IndexModel) error {
+// forMigration returns c with a timeout that lasts at least until the deadline of ctx.
+func (c collection) forMigration(ctx context.Context) collection {
 	c.timeout = c.timeout.OrDeadline(ctx)
-	if err := c.requirePrimary(ctx); err != nil {
-		return err
-	}
+	return c
+}
+
+// createIndexes creates the indexes that are missing. They have the server's default names, so that it finds those
+// that were created with another tool.
+func (c collection) createIndexes(ctx context.Context, indexes ...mongo.IndexModel) error {
 	return c.alone(ctx, func(ctx context.Context) error {
 		_, err := c.Indexes().CreateMany(ctx, indexes)
 		return err
 	})
 }
 
-// requirePrimary fails unless it reaches a server that has transactions.
-func (c collection) requirePrimary(ctx context.Context) error {
-	return c.alone(ctx, func(ctx context.Context) error {
+// hello fails unless it reaches a server that has transactions. It reports whether that is a mongos.
+func (c collection) hello(ctx context.Context) (sharded bool, err error) {
+	err = c.alone(ctx, func(ctx context.Context) error {
 		hello, err := c.Database().RunCommand(ctx, bson.M{"hello": 1}).Raw()
 		if err != nil {
 			return err
 		}
-		if router, _ := hello.Lookup("msg").StringValueOK(); router != "isdbgrid" && hello.Lookup("setName").IsZero() {
+		kind, _ := hello.Lookup("msg").StringValueOK()
+		if sharded = kind == "isdbgrid"; !sharded && hello.Lookup("setName").IsZero() {
 			return errStandalone
 		}
 		return nil
 	})
+	return sharded, err
 }
 
 func ascending(fields ...string) bson.D {

@@ -85,7 +85,7 @@ func (t *transaction) sessionForCall() *mongo.Session {
 	}
 	// The driver refuses each call on a session that has ended. Only if that session's transaction seems to
 	// run does it refuse before it touches what the session has shared.
-	refusing, err := startTransaction(t.session.Client())
+	refusing, err := startTransaction(t.session.Client(), nil)
 	if err != nil {
 		return t.session
 	}

@@ -19,7 +19,12 @@ var errNested = errkind.New(idem.ErrInvalidOption, "mongostore: InTx can't run i
 	"do both in one Run, or use a ClaimFirst for a call to a provider")
 
 // InTx returns a Runner that does the work in a transaction, and keeps the claim and the result in the same
-// one: all of them are there, or none is. The work's context has the session. The transaction reads one snapshot.
+// one: all of them are there, or none is. The work's context has the session.
+//
+// The transaction reads one snapshot, which has each write that was acknowledged before Run began. On a sharded
+// cluster that takes one more command, which reaches every shard, so the most distant shard delays each run. If
+// the command fails or takes 2 seconds, the store warns, and runs don't wait until all shards respond again.
+// Meanwhile the snapshot can lack recent writes through another mongos.
 //
 // The claim comes first, so duplicates get [idemstore.ErrRunning] at once. The transaction of a dead process
 // keeps its claim and its documents for the server's transactionLifetimeLimitSeconds, a minute by default, which
@@ -29,7 +34,7 @@ var errNested = errkind.New(idem.ErrInvalidOption, "mongostore: InTx can't run i
 // inbox still applies Receiver.Timeout. After a rollback, calls with the work's context fail.
 //
 // A write to a document that another transaction has changed fails at once. The work must return that error,
-// wrapped with %w if at all. An inbox then retries it up to 100 times without using an attempt; see also [WithReruns].
+// or at least its text. An inbox then retries it up to 100 times without using an attempt; see also [WithReruns].
 //
 // Inside a transaction, and on a standalone server, the error of Run wraps [idem.ErrInvalidOption].
 func (s *Store) InTx() idemstore.Runner { return inTx{s} }

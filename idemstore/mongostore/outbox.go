@@ -52,7 +52,11 @@ func (o *Outbox) Migrate(ctx context.Context) error {
 	if err := idemoutbox.ValidateName(o.queue.name); err != nil {
 		return err
 	}
-	return o.queue.wrapError("migrate", o.queue.events.migrate(ctx,
+	events := o.queue.events.forMigration(ctx)
+	if _, err := events.hello(ctx); err != nil {
+		return o.queue.wrapError("migrate", err)
+	}
+	return o.queue.wrapError("migrate", events.createIndexes(ctx,
 		mongo.IndexModel{Keys: byLane},
 		// Two shards could give out the same seq. With this index, the server refuses to shard the collection.
 		mongo.IndexModel{Keys: bySeq, Options: options.Index().SetUnique(true)},

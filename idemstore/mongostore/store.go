@@ -24,6 +24,9 @@ type Store struct {
 	logger *slog.Logger
 	reruns int
 
+	sharded atomic.Pointer[bool] // nil until a server has said hello
+	clock   clusterClock
+
 	warnedUnused atomic.Bool
 }
 
@@ -56,12 +59,13 @@ func WithLogger(logger *slog.Logger) Option { return func(s *Store) { s.logger =
 func WithReruns(n int) Option { return func(s *Store) { s.reruns = n } }
 
 // New returns a store in db. The work of [Store.InTx] may write to any database of db's client. New sends no
-// request: call [Store.Migrate] before the first use.
+// request: call [Store.Migrate] before the first use. Keep the store, since it remembers the state of the cluster.
 func New(db *mongo.Database, opts ...Option) *Store {
 	s := &Store{claims: openCollection(db, "idem_claims")}
 	for _, opt := range opts {
 		opt(s)
 	}
+	s.clock = clusterClock{askShards: s.askShards, logger: s.logger}
 	return s
 }
 
@@ -69,7 +73,13 @@ func New(db *mongo.Database, opts ...Option) *Store {
 // replicas may call it at once, at every start. For a standalone server, the error wraps idem.ErrInvalidOption.
 func (s *Store) Migrate(ctx context.Context) error {
 	expiry := mongo.IndexModel{Keys: ascending("expires_at"), Options: options.Index().SetExpireAfterSeconds(0)}
-	return wrapError("migrate", s.claims.migrate(ctx, expiry))
+	claims := s.claims.forMigration(ctx)
+	sharded, err := claims.hello(ctx)
+	if err != nil {
+		return wrapError("migrate", err)
+	}
+	s.sharded.Store(&sharded)
+	return wrapError("migrate", claims.createIndexes(ctx, expiry))
 }
 
 // Claim writes c as running and reports whether it did.

@@ -62,7 +62,7 @@ func (t *transaction) run(ctx context.Context, work func(context.Context) ([]byt
 
 // transact claims, does the work and commits. Whatever it returns, the session has ended.
 func (t *transaction) transact(ctx context.Context, work func(context.Context) ([]byte, error)) (_ *idemstore.Record, err error) {
-	if t.session, err = startTransaction(t.store.claims.Database().Client()); err != nil {
+	if t.session, err = t.begin(ctx); err != nil {
 		return nil, wrapError("begin", err)
 	}
 	// The rollback could overtake a cancelled claim, which would then refuse the retry for a minute.
@@ -89,13 +89,31 @@ func (t *transaction) transact(ctx context.Context, work func(context.Context) (
 	return nil, t.commit(detached)
 }
 
-func startTransaction(client *mongo.Client) (*mongo.Session, error) {
+// begin returns a session with a transaction. Without a claim it always asks the server first: in an outage the
+// work mustn't begin, or its message would use attempts.
+func (t *transaction) begin(ctx context.Context) (*mongo.Session, error) {
+	s := t.store
+	if !t.claims() || s.sharded.Load() == nil {
+		sharded, err := s.claims.hello(ctx)
+		if err != nil {
+			return nil, err
+		}
+		s.sharded.Store(&sharded)
+	}
+	concern, err := s.freshSnapshot(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return startTransaction(s.claims.Database().Client(), concern)
+}
+
+func startTransaction(client *mongo.Client, concern *readconcern.ReadConcern) (*mongo.Session, error) {
 	session, err := client.StartSession()
 	if err != nil {
 		return nil, err
 	}
 	settings := options.Transaction().
-		SetWriteConcern(writeconcern.Majority()).SetReadConcern(readconcern.Snapshot()).SetReadPreference(readpref.Primary())
+		SetWriteConcern(writeconcern.Majority()).SetReadConcern(concern).SetReadPreference(readpref.Primary())
 	if err := session.StartTransaction(settings); err != nil {
 		session.EndSession(context.Background())
 		return nil, err
@@ -105,8 +123,8 @@ func startTransaction(client *mongo.Client) (*mongo.Session, error) {
 
 // writeClaim returns nil, nil if the work may run.
 func (t *transaction) writeClaim(ctx context.Context) (*idemstore.Record, error) {
-	if !t.claims() { // in an outage the work mustn't begin, or its message would use attempts
-		return nil, wrapError("begin", t.store.claims.requirePrimary(ctx))
+	if !t.claims() {
+		return nil, nil
 	}
 	claims, update := t.store.claims, replaceIfFree(newClaim(t.claim, true, nil, t.keep))
 	var stored storedClaim

@@ -95,20 +95,28 @@ func (n *Node) running() bool {
 type Sharded struct {
 	Router       *Node       // mongos
 	Large, Small *ReplicaSet // of three nodes with quick elections, and of one
+
+	config *ReplicaSet
 }
 
 // StartSharded runs a sharded cluster until the test ends.
 func StartSharded(t testing.TB, send Command) *Sharded {
-	config := startSet(t, send, "config", 1, NoElections, "--configsvr")
 	c := &Sharded{
-		Router: newNode(t, "mongos", "--configdb", config.Name+"/"+config.hosts()),
+		config: startSet(t, send, "config", 1, NoElections, "--configsvr"),
 		Large:  startSet(t, send, "large", 3, QuickElections, "--shardsvr"),
 		Small:  startSet(t, send, "small", 1, NoElections, "--shardsvr"),
 	}
-	t.Cleanup(c.Router.remove)
-	c.Router.Restart(t)
+	c.Router = c.StartRouter(t)
 	for _, shard := range []*ReplicaSet{c.Large, c.Small} {
 		c.Router.Must(t, send, fmt.Sprintf(`{"addShard": "%s/%s"}`, shard.Name, shard.hosts()))
 	}
 	return c
+}
+
+// StartRouter runs another mongos until the test ends.
+func (c *Sharded) StartRouter(t testing.TB) *Node {
+	router := newNode(t, "mongos", "--configdb", c.config.Name+"/"+c.config.hosts())
+	t.Cleanup(router.remove)
+	router.Restart(t)
+	return router
 }

@@ -104,6 +104,9 @@ func (n *Node) Kill() {
 	}
 }
 
+// Signal sends a signal to the process, such as SIGSTOP to freeze it.
+func (n *Node) Signal(signal os.Signal) error { return n.process.Signal(signal) }
+
 func (n *Node) remove() {
 	n.Kill()
 	_ = os.RemoveAll(n.dir)

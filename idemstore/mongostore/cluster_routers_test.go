@@ -1,0 +1,89 @@
+//go:build slow && unix
+
+package mongostore_test
+
+import (
+	"context"
+	"errors"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/idem-go/idem/idemoutbox"
+	"github.com/idem-go/idem/internal/mongotest"
+	"github.com/idem-go/idem/internal/testkit"
+)
+
+func TestTwoRouters(t *testing.T) {
+	c := mongotest.StartSharded(t, send)
+	second := c.StartRouter(t)
+	// A shop and its consumer have a mongos each. The consumer never migrates.
+	open := func(t *testing.T, shard *mongotest.ReplicaSet) (shop, consumer *app) {
+		shop = newAppOnShard(t, c, shard)
+		return shop, shop.replica(second.URL(), options.Client())
+	}
+
+	t.Run("a handler finds its order", func(t *testing.T) {
+		_, consumer := open(t, c.Large)
+		assert.Zero(t, consumer.missedOrders(newAppOnShard(t, c, c.Small), 60))
+		assert.Empty(t, consumer.log.String())
+	})
+
+	// Another transaction commits between a run's first use of one shard and its first use of the other.
+	t.Run("one snapshot, and events in order", func(t *testing.T) {
+		shop, consumer := open(t, c.Large)
+		bank := newAppOnShard(t, c, c.Small)
+		require.NoError(t, bank.debit(t.Context()))
+		change := func(a *app, id string, between func()) error {
+			return a.run(t.Context(), id, func(ctx context.Context) error {
+				err := a.outbox.Enqueue(ctx, idemoutbox.Message{ID: id, Topic: "paid", Key: "account"})
+				between()
+				return errors.Join(err, a.in(bank).debit(ctx))
+			})
+		}
+		overtake := func() { require.NoError(t, change(shop, "first", func() {})) }
+		require.ErrorContains(t, change(consumer, "second", overtake), "WriteConflict")
+		require.NoError(t, change(consumer, "second", func() {}))
+		assert.Equal(t, "first", consumer.fetch(everything)[0].ID)
+	})
+
+	t.Run("an unrelated shard is frozen", func(t *testing.T) {
+		shop, consumer := open(t, c.Large)
+		require.Zero(t, consumer.missedOrders(shop, 1))
+		frozen, began := c.Small.Primary(t), time.Now()
+		require.NoError(t, frozen.Signal(syscall.SIGSTOP))
+		defer frozen.Signal(syscall.SIGCONT)
+		consumer.missedOrders(shop, 60)
+		t.Logf("60 orders took %v", time.Since(began))
+		assert.Len(t, consumer.log.Lines("WARN", "not all shards respond"), 1)
+
+		require.NoError(t, frozen.Signal(syscall.SIGCONT))
+		consumer.log.Await(t, "all shards respond again")
+		assert.Zero(t, consumer.missedOrders(shop, 20))
+	})
+}
+
+// in returns a service with the client of a, and the database of other.
+func (a *app) in(other *app) *app { return &app{t: a.t, db: a.db.Client().Database(other.db.Name())} }
+
+// missedOrders has shop commit orders, and handles each one afterwards. It counts those that the work didn't find.
+func (a *app) missedOrders(shop *app, orders int) (missed int) {
+	for range orders {
+		id := testkit.Name()
+		_, err := shop.db.Collection("payments").InsertOne(a.t.Context(), bson.M{"_id": id})
+		require.NoError(a.t, err)
+		require.NoError(a.t, a.run(a.t.Context(), id, func(ctx context.Context) error {
+			result, err := a.in(shop).db.Collection("payments").UpdateByID(ctx, id, bson.M{"$set": bson.M{"state": "paid"}})
+			if err == nil && result.MatchedCount == 0 {
+				missed++
+			}
+			return err
+		}))
+	}
+	return missed
+}
