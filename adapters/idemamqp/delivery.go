@@ -20,6 +20,7 @@ type Delivery struct {
 	redeliveries int
 	knownID      atomic.Pointer[string] // what the id function has returned
 	hasRun       atomic.Bool
+	openRuns     int // more than one if a handler passes its delivery to another Receiver
 	settlement   adapter.Settlement
 }
 
@@ -151,6 +152,10 @@ func (d *Delivery) EndRun() {
 	if d.mayHandOver() {
 		d.session.consumer.running.end(d)
 	}
+	d.keepIfLast()
+}
+
+func (d *Delivery) keepIfLast() {
 	if d.Last() && d.Settled() == idem.Unsettled {
 		d.session.credit.keep(&d.msg)
 	}

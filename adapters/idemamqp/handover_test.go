@@ -132,6 +132,28 @@ func TestAHandoverLetsAHandlerPassItsMessageToAnotherReceiver(t *testing.T) {
 	q.empty()
 }
 
+func TestAHandoverKeepsACopyAfterAnInnerReceiverHasEnded(t *testing.T) {
+	t.Parallel()
+	q, inner := newDeclaredQueue(t), newBooks(t, succeed)
+	var passedOn testkit.List
+	outer := newBooks(t, func(d *Delivery, _ int) error {
+		err := inner.Receive(t.Context(), d)
+		passedOn.Add("")
+		<-t.Context().Done()
+		return err
+	})
+	outer.Drain = time.Hour
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	testkit.Start(t, func(context.Context) error { return Run(ctx, dial, q.name, outer.Receiver, 2, WithDeclare()) })
+	q.publish("a", "b")
+	testkit.Eventually(q, "two inner runs", func() bool { return len(passedOn.Items()) == 2 })
+	q.publish("a", "c")
+	q.holds(q.name, 0)
+	stop()
+	assert.Equal(t, "c", q.take(q.name, 1)[0].MessageId)
+}
+
 func TestReplicasThatStopTogetherCountNoDeliveryOfANewMessage(t *testing.T) {
 	t.Parallel()
 	q := newDeclaredQueue(t)

@@ -48,7 +48,7 @@ func (d *Delivery) bestID() string {
 
 func (d *Delivery) noteIdentity(id string) {
 	if id == "" {
-		d.EndRun() // the Receiver begins no run if the id function fails
+		d.keepIfLast() // the Receiver begins no run if the id function fails
 		return
 	}
 	d.session.limit.identified(d, id)

@@ -29,6 +29,7 @@ type Delivery struct {
 	// The source's mu protects these:
 	taken       bool // it was handed out
 	run         runState
+	openRuns    int
 	seenRunning time.Time // when reportStalls first found it running; zero before
 	group       string
 	outcome     idem.Outcome

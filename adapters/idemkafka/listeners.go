@@ -32,21 +32,35 @@ func (d *Delivery) BeginRun() bool {
 		return false
 	}
 	d.run = runBegun
+	d.openRuns++
 	return true
 }
 
-// EndRun is for the receiver. A rebalance no longer waits for the delivery.
+// EndRun is for the receiver. After the last open run, a rebalance no longer waits for the delivery.
 func (d *Delivery) EndRun() {
 	d.source.mu.Lock()
 	defer d.source.mu.Unlock()
+	d.openRuns = max(d.openRuns-1, 0)
+	d.endUnlessRunning()
+}
+
+// ReceiverDone is called by the receiver when it has let go of the delivery, which may never have run.
+func (d *Delivery) ReceiverDone() {
+	d.source.mu.Lock()
+	defer d.source.mu.Unlock()
+	d.endUnlessRunning()
+}
+
+// endUnlessRunning allows for a handler that has passed its delivery to another receiver, and is still running. Locked.
+func (d *Delivery) endUnlessRunning() {
+	if d.openRuns > 0 {
+		return
+	}
 	d.run = runEnded
 	if d.part.closing {
 		d.source.signal()
 	}
 }
-
-// ReceiverDone is called by the receiver when it has let go of the delivery, which may never have run.
-func (d *Delivery) ReceiverDone() { d.EndRun() }
 
 // WaitContext is for the receiver. The context ends when the delivery is lost, so that a record
 // that waits doesn't delay a rebalance.
