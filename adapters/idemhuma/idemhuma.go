@@ -28,8 +28,8 @@ import (
 // Huma shows only the path that is left after http.StripPrefix. So if one API is mounted under several prefixes,
 // make the prefix a part of the scope. A key that idemhttp has stored outside of StripPrefix gets 422 here.
 //
-// Responses are buffered, except for GET. So behind Middleware an operation can't stream, and a router's
-// Unwrap function panics, since its writer would answer before the commit.
+// Responses are buffered, except for GET. So behind Middleware a stream's events arrive together after the
+// commit, and a router's Unwrap function panics, since its writer would answer before the commit.
 func Middleware(e *idemhttp.Endpoint) func(huma.Context, func(huma.Context)) {
 	if e == nil {
 		panic("idemhuma: the endpoint is nil")
@@ -73,6 +73,9 @@ func (w *watchedWriter) Write(p []byte) (int, error) {
 	w.failed = w.failed || err != nil
 	return n, err
 }
+
+// Flush sends nothing, since the work isn't committed yet. Without that method each send of Huma's package sse fails.
+func (*watchedWriter) Flush() {}
 
 // statusClientGone is what Huma sets after a success whose body it couldn't write, if the client has gone.
 const statusClientGone = 499

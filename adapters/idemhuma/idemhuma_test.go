@@ -17,6 +17,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
+	"github.com/danielgtaylor/huma/v2/sse"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -250,4 +251,22 @@ func TestAGroupNeedsUseMiddleware(t *testing.T) {
 		}
 		assert.Equal(t, payments, s.payments)
 	}
+}
+
+func TestAStreamOfEventsCommitsWhole(t *testing.T) {
+	s := newService(t)
+	s.UseMiddleware(s.once)
+	op := huma.Operation{Method: http.MethodPost, Path: "/{account}"}
+	sse.Register(s, op, map[string]any{"message": 0}, func(ctx context.Context, _ *order, send sse.Sender) {
+		for n := range 3 {
+			idemtest.AfterCommit(ctx, func(context.Context) { s.payments++ })
+			if send.Data(n) != nil {
+				return
+			}
+		}
+	})
+	for range 2 {
+		assert.Equal(t, "data: 0\n\ndata: 1\n\ndata: 2\n\n", s.send(newRequest(valid)).Body.String())
+	}
+	assert.Equal(t, 3, s.payments)
 }
