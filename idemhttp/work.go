@@ -85,6 +85,10 @@ func (x *exchange) callHandler(ctx context.Context) {
 	case buf.status != 0:
 	case x.call.err != nil:
 		x.call.unrendered = true
+		if status := statusOfError(x.call.err); commits(status) {
+			x.warnOnce("the handler returned a success as an error, so its work counts as failed although the client gets that status; "+
+				"write the response, and return nil", "status", status)
+		}
 	case ctx.Err() == nil && !x.isGRPC():
 		x.warnOnce("the handler wrote nothing, which counts as 200 and commits its work; " +
 			"write a status; use idemgin for gin, idemecho for echo v4, idemecho5 for echo v5, idemhuma for Huma, " +
