@@ -11,9 +11,12 @@
 // # Timeouts
 //
 // v3's timeout middleware answers while the handler still runs. Inside [Middleware], the work is then
-// rolled back, and the handler's late statements fail. idemstore.ClaimFirst can't roll back, so there put
-// the timeout outside. The key then stays claimed until the handler returns, and a late success is stored
-// for the retry. c.Context() still ends with the timeout.
+// rolled back, and the handler's late statements fail. With the timeout further out, a late success commits
+// if its response has a body. Without one it is rolled back, and runs again on the retry.
+//
+// idemstore.ClaimFirst can't roll back, so don't use that middleware with it. Inside, it frees the key while the
+// handler runs. Further out, its status can land in the response of a late success, which then counts as failed.
+// Put a deadline on the context instead.
 //
 // In v2, use timeout.NewWithContext. timeout.New drops the handler's error, so failed work commits.
 //
@@ -41,6 +44,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/idem-go/idem/idemhttp"
+	"github.com/idem-go/idem/internal/ctxvalue"
 )
 
 // Ctx is what the contexts of Fiber v2 and v3 have in common.
@@ -155,10 +159,20 @@ func (ch *chain) next(workCtx context.Context) (err error) {
 			restore()
 			return
 		}
-		// A timeout further out ends the outer context, and then the handler itself has returned.
-		if ch.abandoned = err != nil || ch.outerCtx.Err() == nil; ch.abandoned {
+		if ch.abandoned = err != nil || !ch.succeededLate(workCtx); ch.abandoned {
 			err = cmp.Or(err, errAbandoned)
 		}
 	}()
 	return ch.c.Next()
+}
+
+// succeededLate reports whether the nil of an abandoned request is the handler's own, as under a timeout further out.
+// Such a timeout ends the outer context. But so does a plain deadline, at which a timeout further in can return nil
+// while the handler runs. So it also takes a body, except under ClaimFirst, where a wrong failure would pay twice.
+func (ch *chain) succeededLate(workCtx context.Context) bool {
+	if ch.outerCtx.Err() == nil {
+		return false
+	}
+	underClaimFirst := workCtx.Value(ctxvalue.ClaimFirstKey{}) != ch.outerCtx.Value(ctxvalue.ClaimFirstKey{})
+	return underClaimFirst || ch.c.Response().IsBodyStream() || len(ch.c.Response().Body()) > 0
 }

@@ -73,7 +73,7 @@ func TestLimitsOfFiber(t *testing.T) {
 	}
 
 	t.Run("under ClaimFirst a timeout inside lets a retry run beside the first", func(t *testing.T) {
-		url, finish := timeOut(t, claimFirstOn(t, store), inside, func(c fiber.Ctx) error { return insertPayment(c, t, pool, false) })
+		url, finish := timeOut(t, claimFirstOn(t, store), inside, paid, func(c fiber.Ctx) error { return insertPayment(c, t, pool, false) })
 		assert.Equal(t, paidNow, jsonPayment.send(t, url))
 		require.NoError(t, finish())
 		assert.Equal(t, 2, paymentsOf(t, pool))

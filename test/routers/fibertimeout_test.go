@@ -25,7 +25,7 @@ type placement int
 const (
 	inside placement = iota
 	around
-	before // registered on its own, as the README shows
+	before // registered on its own
 )
 
 func TestALateHandlerOfFiberDoesNotPayTwice(t *testing.T) {
@@ -44,7 +44,7 @@ func TestALateHandlerOfFiberDoesNotPayTwice(t *testing.T) {
 					if c.claimFirst {
 						runner = claimFirstOn(t, b.store)
 					}
-					url, finish := timeOut(t, runner, c.place, func(c fiber.Ctx) error { return b.insert(contextOf(c), t) })
+					url, finish := timeOut(t, runner, c.place, paid, func(c fiber.Ctx) error { return b.insert(contextOf(c), t) })
 					lateErr := finish()
 					paidLate := paymentsOf(t, pool) == 1
 					if c.place == inside {
@@ -59,6 +59,33 @@ func TestALateHandlerOfFiberDoesNotPayTwice(t *testing.T) {
 			}
 		}
 	}
+}
+
+// Fiber 3.5's timeout returns nil, and so does this test's.
+func TestADeadlineOnTheAppCommitsNoHalfOfTheWork(t *testing.T) {
+	pool, backends := openBackends(t)
+	b, deadline := backends["pgstore"], make(chan struct{})
+	timed := timeout.New(func(c fiber.Ctx) error {
+		assert.NoError(t, b.insert(c.Context(), t))
+		close(deadline)
+		<-t.Context().Done()
+		return context.DeadlineExceeded
+	}, timeout.Config{Timeout: time.Hour})
+	withDeadline := func(c fiber.Ctx) error {
+		c.SetContext(expiring{c.Context(), deadline})
+		return c.Next()
+	}
+	app, serve := fiber3App(renderFiberError)
+	once := idemfiber.Middleware[fiber.Ctx](endpointFor(t, b.inTx, t.Name(), idemhttp.Policy{}))
+	app.Post(paymentsPath, withDeadline, once, func(c fiber.Ctx) error { _ = timed(c); return nil })
+	assert.GreaterOrEqual(t, jsonPayment.send(t, serve.start(t)).status, http.StatusBadRequest)
+	assert.Zero(t, paymentsOf(t, pool))
+}
+
+func TestALateSuccessWithoutABodyIsKeptUnderClaimFirst(t *testing.T) {
+	url, finish := timeOut(t, claimFirstOn(t, idemstore.NewMemory()), around, writes(204, ""), func(fiber.Ctx) error { return nil })
+	require.NoError(t, finish())
+	assert.Equal(t, reply{204, "", true}, jsonPayment.send(t, url))
 }
 
 func claimFirstOn(t *testing.T, store idemstore.Store) idemstore.Runner {
@@ -80,13 +107,13 @@ func (s patient) Complete(ctx context.Context, c idemstore.Claim, result []byte,
 
 // timeOut sends a request that v3's timeout middleware answers while the handler is about to pay. finish lets the
 // handler go on, and returns the error of pay when all has ended. Later requests to the URL are in time.
-func timeOut(t *testing.T, runner idemstore.Runner, place placement, pay fiber.Handler) (url string, finish func() error) {
+func timeOut(t *testing.T, runner idemstore.Runner, place placement, end ending, pay fiber.Handler) (url string, finish func() error) {
 	expired, resume, finished := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	hasExpired := func() bool { return expiring{expired: expired}.Err() != nil }
 	var lateErr error
 	handler := func(c fiber.Ctx) error {
 		if hasExpired() {
-			return errors.Join(pay(c), paid.fiber(c))
+			return errors.Join(pay(c), end.fiber(c))
 		}
 		close(expired)
 		waitFor(t, resume)
@@ -94,7 +121,7 @@ func timeOut(t *testing.T, runner idemstore.Runner, place placement, pay fiber.H
 			waitFor(t, c.Context().Done()) // the work's context learns of the timeout in another goroutine
 		}
 		lateErr = pay(c)
-		return errors.Join(lateErr, paid.fiber(c))
+		return errors.Join(lateErr, end.fiber(c))
 	}
 	withTimeout := func(next fiber.Handler) fiber.Handler {
 		timed := timeout.New(func(c fiber.Ctx) error {
