@@ -3,6 +3,7 @@ package compat
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -41,17 +42,18 @@ func TestOutbox(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, name string, open func(*testing.T) database) {
 		record := func(t *testing.T) outboxDump { return open(t).recordOutbox(t) }
 		withFixture(t, "outbox-"+name, record, func(t *testing.T, dump outboxDump) {
-			t.Run("as it is", func(t *testing.T) { open(t).loadOutbox(t, dump).checkOutbox(t, dump) })
+			t.Run("as it is", func(t *testing.T) { open(t).loadOutbox(t, dump).checkOutbox(t, dump.WrittenAt) })
 			t.Run("after Migrate", func(t *testing.T) {
 				d := open(t).loadOutbox(t, dump)
 				require.NoError(t, d.outbox.Migrate(t.Context()))
-				d.checkOutbox(t, dump)
+				d.checkOutbox(t, dump.WrittenAt)
 			})
 		})
 	})
 }
 
-func (d database) recordOutbox(t *testing.T) outboxDump {
+// writeOutbox stores a message in each state. seqOf returns the Seq of a key's first message.
+func (d database) writeOutbox(t *testing.T, seqOf func(key string) int64) {
 	require.NoError(t, d.outbox.Migrate(t.Context()))
 	for _, key := range outboxKeys {
 		d.enqueue(outboxMessage(key, "1"))
@@ -61,10 +63,14 @@ func (d database) recordOutbox(t *testing.T) outboxDump {
 	require.NoError(t, err)
 	require.True(t, won)
 	require.NoError(t, d.outbox.Fail(t.Context(), "released relay", []idemoutbox.Failure{
-		{Seq: 2, Attempts: 2, Error: "timeout", Backoff: time.Millisecond},
-		{Seq: 3, Attempts: 9, Error: "timeout", Backoff: keep},
-		{Seq: 4, Attempts: 3, Error: "too large ż", Park: true},
+		{Seq: seqOf("due"), Attempts: 2, Error: "timeout", Backoff: time.Millisecond},
+		{Seq: seqOf("backing off"), Attempts: 9, Error: "timeout", Backoff: keep},
+		{Seq: seqOf("parked"), Attempts: 3, Error: "too large ż", Park: true},
 	}))
+}
+
+func (d database) recordOutbox(t *testing.T) outboxDump {
+	d.writeOutbox(t, func(key string) int64 { return int64(slices.Index(outboxKeys, key) + 1) })
 	return outboxDump{
 		WrittenAt: time.Now().UTC(), Schema: d.outboxSchema,
 		Rows:   d.texts(t, "SELECT "+d.spell(outboxColumns)+" FROM idem_outbox ORDER BY seq"),
@@ -83,12 +89,12 @@ func (d database) loadOutbox(t *testing.T, dump outboxDump) database {
 	return d
 }
 
-func (d database) checkOutbox(t *testing.T, dump outboxDump) {
+func (d database) checkOutbox(t *testing.T, writtenAt time.Time) {
 	ctx := t.Context()
 	stats, err := d.outbox.Stats(ctx)
 	require.NoError(t, err)
 	require.Equal(t, []int64{6, 1}, []int64{stats.Backlog, stats.Parked})
-	require.InDelta(t, max(0, time.Since(dump.WrittenAt).Minutes()), max(0, stats.OldestAge.Minutes()), 10)
+	require.InDelta(t, max(0, time.Since(writtenAt).Minutes()), max(0, stats.OldestAge.Minutes()), 10)
 
 	parked, err := d.outbox.Parked(ctx, 0, 10)
 	require.NoError(t, err)
