@@ -6,10 +6,14 @@ GOTESTSUM     := v1.13.0
 APIDIFF       := v0.0.0-20261121134650-e1094eeca1b5
 GOVULNCHECK   := v1.10.0
 
-golangci-lint := $(CURDIR)/.tools/$(GOLANGCI_LINT)/golangci-lint
-gotestsum     := $(CURDIR)/.tools/$(GOTESTSUM)/gotestsum
-apidiff       := $(CURDIR)/.tools/$(APIDIFF)/apidiff
-govulncheck   := $(CURDIR)/.tools/$(GOVULNCHECK)/govulncheck
+# A tool that reads Go code knows only the Go that built it. The paths are relative, since make
+# would split the name of a folder at a space.
+go-version := $(firstword $(subst :, ,$(shell go env GOVERSION)))
+
+golangci-lint := .tools/$(go-version)/$(GOLANGCI_LINT)/golangci-lint
+gotestsum     := .tools/$(GOTESTSUM)/gotestsum
+apidiff       := .tools/$(go-version)/$(APIDIFF)/apidiff
+govulncheck   := .tools/$(go-version)/$(GOVULNCHECK)/govulncheck
 
 # Any test target takes these: make test PACKAGES=./adapters/idemamqp TESTFLAGS='-run Redrive'
 PACKAGES  ?=
@@ -32,11 +36,13 @@ help: ## list the targets
 .PHONY: test
 test: modules services $(gotestsum) ## test every module on real servers, with -short
 	$(go-test) -short $(TESTFLAGS) $(or $(PACKAGES),work)
+	@scripts/services missing
 
 # The timeout is only there to end a hang. It counts for a whole package, which shares the cores with five others.
 .PHONY: test-race
 test-race: services $(gotestsum) ## the same without -short, under the race detector; needs a C compiler
 	$(go-test) -race -timeout 20m $(TESTFLAGS) $(or $(PACKAGES),work)
+	@scripts/services missing
 
 # Each word is one round of tests, on the servers that + joins.
 SERVERS ?= rabbitmq4+mysql9+redis6+moto+kafka44+nats210 postgres+mysql8+valkey+nats+kafka39
@@ -67,7 +73,7 @@ kafka-jars:
 	@scripts/servers install kafka44 kafka39
 
 .PHONY: test-slow
-test-slow: test-slow-go test-slow-servers test-vitess narrow mutants test-released ## the slow tier: test-slow-go, test-slow-servers, test-vitess, narrow, mutants, test-released
+test-slow: test-slow-go test-slow-servers test-vitess narrow mutants test-released test-newest-clients ## the slow tier: test-slow-go, test-slow-servers, test-vitess, narrow, mutants, test-released, test-newest-clients
 
 # SOAK is how long each soak test lasts.
 SOAK ?= 2m
@@ -104,12 +110,21 @@ narrow: ## test the root module on 386 if the kernel can, build it for arm
 		else GOARCH=386 go test -count=1 . ./internal/... ./idemstore ./idemhttp; fi; }
 	GOARCH=arm go vet ./...
 
-# The go command fetches this toolchain from the module proxy. go.work asks for a newer one.
+# The go command fetches these toolchains from the module proxy. The oldest is too old for go.work.
 OLDEST_GO := go1.24.13
+NEWEST_GO := go1.27.3
 
 .PHONY: test-oldest-go
 test-oldest-go: ## build and test the root module with the oldest Go that it supports, with -short
 	GOWORK=off GOTOOLCHAIN=$(OLDEST_GO) go test -count=1 -vet=off -short $(TESTFLAGS) $(or $(PACKAGES),./...)
+
+.PHONY: test-newest-go
+test-newest-go: ## the same with the newest Go
+	GOWORK=off GOTOOLCHAIN=$(NEWEST_GO) go test -count=1 -vet=off -short $(TESTFLAGS) $(or $(PACKAGES),./...)
+
+.PHONY: test-newest-clients
+test-newest-clients: $(gotestsum) ## make test with the newest Go and the newest version of each client; needs the network
+	GOTOOLCHAIN=$(NEWEST_GO) scripts/newest-clients $(MAKE) --no-print-directory test
 
 # In the workspace, Fiber v3 raises fasthttp far above the version that v2 comes with.
 .PHONY: test-oldest-fasthttp
@@ -150,7 +165,7 @@ vet: ## go vet, every module
 
 .PHONY: lint
 lint: $(golangci-lint) ## golangci-lint, every module
-	@scripts/modules each '$(golangci-lint) run --allow-parallel-runners --build-tags slow,synctests ./...'
+	@LINT="$$PWD/$(golangci-lint)" scripts/modules each '"$$LINT" run --allow-parallel-runners --build-tags slow,synctests ./...'
 
 .PHONY: docs-check
 docs-check: ## check the Go code and the links of all Markdown files, or of FILES
@@ -162,13 +177,13 @@ mutants-check: ## check that each mutant still applies to the code
 
 .PHONY: api-check
 api-check: $(apidiff) ## compare the API with each release, and build its modules, or MODULES, with today's root
-	@APIDIFF=$(apidiff) scripts/compat api
+	@APIDIFF="$$PWD/$(apidiff)" scripts/compat api
 	@scripts/compat build
 
 .PHONY: vulncheck
 vulncheck: $(govulncheck) ## govulncheck, every public module; needs the network
 	@rc=0; for module in $$(scripts/modules public); do \
-		echo "--- $$module"; GOWORK=off scripts/modules run $$module $(govulncheck) ./... || rc=1; done; exit $$rc
+		echo "--- $$module"; GOWORK=off scripts/modules run $$module "$$PWD/$(govulncheck)" ./... || rc=1; done; exit $$rc
 
 ## Versions
 
@@ -205,16 +220,16 @@ bench-smoke: ## run every benchmark for a moment
 ## Tools
 
 $(golangci-lint):
-	GOBIN=$(@D) go install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI_LINT)
+	GOBIN="$$PWD/$(@D)" go install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI_LINT)
 
 $(gotestsum):
-	GOBIN=$(@D) go install gotest.tools/gotestsum@$(GOTESTSUM)
+	GOBIN="$$PWD/$(@D)" go install gotest.tools/gotestsum@$(GOTESTSUM)
 
 $(apidiff):
-	GOBIN=$(@D) go install golang.org/x/exp/cmd/apidiff@$(APIDIFF)
+	GOBIN="$$PWD/$(@D)" go install golang.org/x/exp/cmd/apidiff@$(APIDIFF)
 
 $(govulncheck):
-	GOBIN=$(@D) go install golang.org/x/vuln/cmd/govulncheck@$(GOVULNCHECK)
+	GOBIN="$$PWD/$(@D)" go install golang.org/x/vuln/cmd/govulncheck@$(GOVULNCHECK)
 
 .PHONY: ci
 ci: ## all that CI runs

@@ -11,6 +11,8 @@ name: idem
 services:
   rabbitmq:
     image: rabbitmq:4-alpine
+    # As root, an early health check would create an Erlang cookie that the server can't read.
+    user: rabbitmq
     ports: ["127.0.0.1:5672:5672"]
     healthcheck:
       test: [CMD, rabbitmq-diagnostics, --quiet, check_port_connectivity]

@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-latest
     # A bare Debian with Go, as root: .ci/run installs and starts the rest. Kafka's Java and Maven come by micromamba.
     container: golang:1.26-bookworm
-    timeout-minutes: 240
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v5
         with:
@@ -28,7 +28,7 @@ jobs:
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: bash .ci/run
-        timeout-minutes: 60
+        timeout-minutes: 120
       - if: github.event_name == 'schedule'
         run: make --keep-going test-slow test-servers
 
