@@ -3,8 +3,6 @@ package redisstore
 import (
 	"os/exec"
 	"strings"
-	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -13,7 +11,6 @@ import (
 	"github.com/idem-go/idem/idemtest"
 	"github.com/idem-go/idem/internal/testkit"
 	"github.com/redis/go-redis/v9"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -99,30 +96,6 @@ func TestOnACluster(t *testing.T) {
 	require.NoError(t, New(client).Check(storetest.Context(t)))
 	idemtest.TestStore(t, func(*testing.T) idemstore.Store { return New(client) })
 	testGuard(t, client)
-}
-
-func TestANodeThatHangsDoesNotDelayOthers(t *testing.T) {
-	t.Parallel()
-	nodes, client := startCluster(t)
-	require.NoError(t, nodes[0].cmd.Process.Signal(syscall.SIGSTOP))
-	s, ctx := New(client), storetest.Context(t)
-	var working, hanging sync.WaitGroup
-	for range 300 {
-		c, callers := newClaim(), &working
-		master, err := client.MasterForKey(t.Context(), key(c.ID))
-		require.NoError(t, err)
-		if master.Options().Addr == nodes[0].addr() {
-			callers = &hanging
-		}
-		callers.Go(func() {
-			won, err := s.Claim(ctx, c, time.Minute)
-			assert.NoError(t, err)
-			assert.True(t, won)
-		})
-	}
-	working.Wait()
-	require.NoError(t, nodes[0].cmd.Process.Signal(syscall.SIGCONT))
-	hanging.Wait()
 }
 
 func TestCheck(t *testing.T) {

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -126,7 +125,7 @@ func command(t testing.TB, dir, name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(find(t, name), args...)
 	cmd.Dir = dir
 	if uid, gid, ok := unprivileged(t); ok {
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}}
+		runAs(cmd, uid, gid)
 	}
 	return cmd
 }
