@@ -194,7 +194,7 @@ func (a *appended) UnmarshalJSON(b []byte) error {
 }
 
 func TestOnceWarnsOfAResultWithAppendTextOnlyIfThisGoIgnoresIt(t *testing.T) {
-	stored, err := json.Marshal(appended{"5"})
+	stored, err := json.Marshal(appended{"5"}) //nolint:staticcheck // Go 1.27 calls AppendText
 	require.NoError(t, err)
 	assert.Equal(t, string(stored) == "{}", warnsOf(t, appended{"5"}))
 }
