@@ -25,7 +25,7 @@ type Store struct {
 	reruns int
 
 	sharded atomic.Pointer[bool] // nil until a server has said hello
-	clock   clusterClock
+	clock   *clusterClock
 
 	warnedUnused atomic.Bool
 }
@@ -65,7 +65,7 @@ func New(db *mongo.Database, opts ...Option) *Store {
 	for _, opt := range opts {
 		opt(s)
 	}
-	s.clock = clusterClock{askShards: s.askShards, logger: s.logger}
+	s.clock = &clusterClock{askShards: s.askShards, logger: s.logger}
 	return s
 }
 
