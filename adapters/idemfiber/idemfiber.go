@@ -11,12 +11,12 @@
 // # Timeouts
 //
 // v3's timeout middleware answers while the handler still runs. Inside [Middleware], the work is then
-// rolled back, and the handler's late statements fail. With the timeout further out, a late success commits
-// if its response has a body. Without one it is rolled back, and runs again on the retry.
+// rolled back, and the handler's late statements fail. With the timeout further out, a late success commits.
+// It is rolled back only if it is an empty 200, or if the handler has left a deadline of its own in c.SetContext.
 //
 // idemstore.ClaimFirst can't roll back, so don't use that middleware with it. Inside, it frees the key while the
-// handler runs. Further out, its status can land in the response of a late success, which then counts as failed.
-// Put a deadline on the context instead.
+// handler runs, or stores an empty 200. Further out, its status can land in the response of a late success, which
+// then counts as failed. Put a deadline on the context instead, and pass the provider an idempotency key.
 //
 // In v2, use timeout.NewWithContext. timeout.New drops the handler's error, so failed work commits.
 //
@@ -168,11 +168,17 @@ func (ch *chain) next(workCtx context.Context) (err error) {
 
 // succeededLate reports whether the nil of an abandoned request is the handler's own, as under a timeout further out.
 // Such a timeout ends the outer context. But so does a plain deadline, at which a timeout further in can return nil
-// while the handler runs. So it also takes a body, except under ClaimFirst, where a wrong failure would pay twice.
+// while the handler runs.
 func (ch *chain) succeededLate(workCtx context.Context) bool {
-	if ch.outerCtx.Err() == nil {
+	switch {
+	case ch.outerCtx.Err() == nil:
 		return false
+	case workCtx.Value(ctxvalue.ClaimFirstKey{}) != ch.outerCtx.Value(ctxvalue.ClaimFirstKey{}):
+		return true // under ClaimFirst, a success that counted as failed would pay twice
+	case userContext(ch.c).Done() != workCtx.Done():
+		return false // a timeout further in has left its context
 	}
-	underClaimFirst := workCtx.Value(ctxvalue.ClaimFirstKey{}) != ch.outerCtx.Value(ctxvalue.ClaimFirstKey{})
-	return underClaimFirst || ch.c.Response().IsBodyStream() || len(ch.c.Response().Body()) > 0
+	// Middleware may have restored the context, so the handler must also have responded.
+	response := ch.c.Response()
+	return response.StatusCode() != http.StatusOK || response.IsBodyStream() || len(response.Body()) > 0
 }

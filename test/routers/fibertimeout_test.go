@@ -61,31 +61,46 @@ func TestALateHandlerOfFiberDoesNotPayTwice(t *testing.T) {
 	}
 }
 
-// Fiber 3.5's timeout returns nil, and so does this test's.
 func TestADeadlineOnTheAppCommitsNoHalfOfTheWork(t *testing.T) {
 	pool, backends := openBackends(t)
-	b, deadline := backends["pgstore"], make(chan struct{})
-	timed := timeout.New(func(c fiber.Ctx) error {
-		assert.NoError(t, b.insert(c.Context(), t))
-		close(deadline)
-		<-t.Context().Done()
-		return context.DeadlineExceeded
-	}, timeout.Config{Timeout: time.Hour})
-	withDeadline := func(c fiber.Ctx) error {
-		c.SetContext(expiring{c.Context(), deadline})
-		return c.Next()
+	for name, test := range map[string]struct {
+		body     string
+		restores bool
+	}{"plain": {}, "a part of the body": {body: "paid 1"}, "middleware restores the context": {restores: true}} {
+		t.Run(name, func(t *testing.T) {
+			b, deadline := backends["pgstore"], make(chan struct{})
+			timed := timeout.New(func(c fiber.Ctx) error {
+				assert.NoError(t, errors.Join(b.insert(c.Context(), t), c.SendString(test.body)))
+				close(deadline)
+				<-t.Context().Done()
+				return context.DeadlineExceeded
+			}, timeout.Config{Timeout: time.Hour})
+			withDeadline := func(c fiber.Ctx) error {
+				c.SetContext(expiring{c.Context(), deadline})
+				return c.Next()
+			}
+			app, serve := fiber3App(renderFiberError)
+			once := idemfiber.Middleware[fiber.Ctx](endpointFor(t, b.inTx, t.Name(), idemhttp.Policy{}))
+			app.Post(paymentsPath, withDeadline, once, func(c fiber.Ctx) error {
+				if test.restores {
+					defer c.SetContext(c.Context())
+				}
+				_ = timed(c)
+				return nil // as the timeout of Fiber 3.5 does
+			})
+			assert.GreaterOrEqual(t, jsonPayment.send(t, serve.start(t)).status, http.StatusBadRequest)
+			assert.Zero(t, paymentsOf(t, pool))
+		})
 	}
-	app, serve := fiber3App(renderFiberError)
-	once := idemfiber.Middleware[fiber.Ctx](endpointFor(t, b.inTx, t.Name(), idemhttp.Policy{}))
-	app.Post(paymentsPath, withDeadline, once, func(c fiber.Ctx) error { _ = timed(c); return nil })
-	assert.GreaterOrEqual(t, jsonPayment.send(t, serve.start(t)).status, http.StatusBadRequest)
-	assert.Zero(t, paymentsOf(t, pool))
 }
 
-func TestALateSuccessWithoutABodyIsKeptUnderClaimFirst(t *testing.T) {
-	url, finish := timeOut(t, claimFirstOn(t, idemstore.NewMemory()), around, writes(204, ""), func(fiber.Ctx) error { return nil })
-	require.NoError(t, finish())
-	assert.Equal(t, reply{204, "", true}, jsonPayment.send(t, url))
+func TestALateSuccessWithoutABodyIsKept(t *testing.T) {
+	_, backends := openBackends(t)
+	for status, runner := range map[int]idemstore.Runner{200: claimFirstOn(t, idemstore.NewMemory()), 204: backends["sqlstore"].inTx} {
+		url, finish := timeOut(t, runner, around, writes(status, ""), func(fiber.Ctx) error { return nil })
+		require.NoError(t, finish())
+		assert.Equal(t, reply{status, "", true}, jsonPayment.send(t, url))
+	}
 }
 
 func claimFirstOn(t *testing.T, store idemstore.Store) idemstore.Runner {
