@@ -28,8 +28,9 @@ func TestTwoRouters(t *testing.T) {
 		return shop, shop.replica(second.URL(), options.Client())
 	}
 
-	t.Run("a handler finds its order", func(t *testing.T) {
+	t.Run("a handler finds its order, also after quick errors", func(t *testing.T) {
 		_, consumer := open(t, c.Large)
+		second.Must(t, send, `{"configureFailPoint": "failCommand", "mode": {"times": 2}, "data": {"failCommands": ["listDatabases"], "errorCode": 8}}`)
 		assert.Zero(t, consumer.missedOrders(newAppOnShard(t, c, c.Small), 60))
 		assert.Empty(t, consumer.log.String())
 	})

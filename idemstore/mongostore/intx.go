@@ -23,7 +23,7 @@ var errNested = errkind.New(idem.ErrInvalidOption, "mongostore: InTx can't run i
 //
 // The transaction reads one snapshot, which has each write that was acknowledged before Run began. On a sharded
 // cluster that takes one more command, which reaches every shard, so the most distant shard delays each run. If
-// the command fails or takes 2 seconds, the store warns, and runs don't wait until all shards respond again.
+// the command doesn't succeed in 2 seconds, the store warns, and runs don't wait until all shards respond again.
 // Meanwhile the snapshot can lack recent writes through another mongos.
 //
 // The claim comes first, so duplicates get [idemstore.ErrRunning] at once. The transaction of a dead process

@@ -73,7 +73,7 @@ func (c *clusterClock) request() <-chan struct{} {
 func (c *clusterClock) serve() {
 	for runs := c.takeWaiting(); len(runs) > 0; runs = c.takeWaiting() {
 		err := c.askShards()
-		if err == nil || errors.Is(err, mongo.ErrClientDisconnected) {
+		if !isOutage(err) {
 			release(runs)
 			continue
 		}
@@ -81,7 +81,9 @@ func (c *clusterClock) serve() {
 			"mongostore: not all shards respond, so work may miss recent writes through another mongos", "error", err)
 		c.setOutage(true)
 		release(runs)
-		err = c.probe()
+		for isOutage(err) {
+			err = c.askShards()
+		}
 		c.setOutage(false)
 		if err == nil {
 			logging.Log(context.Background(), c.logger, slog.LevelInfo, "mongostore: all shards respond again")
@@ -110,20 +112,19 @@ func release(runs []chan struct{}) {
 	}
 }
 
-// probe returns when all shards respond in time, or the client is closed.
-func (c *clusterClock) probe() error {
-	for attempt := 1; ; attempt++ {
-		if err := c.askShards(); err == nil || errors.Is(err, mongo.ErrClientDisconnected) {
-			return err
-		}
-		time.Sleep(backoff.Exponential(attempt, 10*time.Millisecond, 500*time.Millisecond))
-	}
-}
-
-// askShards sends listDatabases, which reaches each shard, needs no privilege, and is in the stable API.
+// askShards sends listDatabases, which reaches each shard, needs no privilege, and is in the stable API. It
+// repeats a command that fails quickly, as in a restart of a mongos.
 func (s *Store) askShards() error {
 	ctx, cancel := context.WithTimeout(context.Background(), catchUpTimeout)
 	defer cancel()
-	_, err := s.claims.Database().Client().ListDatabaseNames(ctx, bson.D{})
-	return err
+	for attempt := 1; ; attempt++ {
+		_, err := s.claims.Database().Client().ListDatabaseNames(ctx, bson.D{})
+		if !isOutage(err) || !backoff.Sleep(ctx, backoff.Exponential(attempt, 100*time.Millisecond, 500*time.Millisecond)) {
+			return err
+		}
+	}
+}
+
+func isOutage(err error) bool {
+	return err != nil && !errors.Is(err, mongo.ErrClientDisconnected)
 }

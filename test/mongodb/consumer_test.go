@@ -37,7 +37,7 @@ func consume(ctx context.Context, db *mongo.Database, amqpURL, payments, debited
 		debit := bson.M{"$inc": bson.M{"cents": -p.Cents}}
 		_, err := db.Collection("accounts").UpdateByID(ctx, p.Account, debit, options.UpdateOne().SetUpsert(true))
 		if err != nil {
-			return fmt.Errorf("debit %s: %w", p.Account, err) // with %w, a conflict uses no attempt
+			return fmt.Errorf("debit %s: %w", p.Account, err) // a conflict uses no attempt
 		}
 		return outbox.Enqueue(ctx, idemoutbox.Message{Topic: debited, Key: p.Account, Body: d.Msg().Body})
 	}
