@@ -19,6 +19,8 @@ import (
 
 const (
 	maxReconnectDelay = 30 * time.Second
+	// stableSession is how long a session without messages must last to reset the reconnect's backoff.
+	stableSession = 5 * time.Second
 	// reportInterval is how often the link is told of a fault that causes no new errors.
 	reportInterval = 5 * time.Second
 )
@@ -34,6 +36,7 @@ type consumer struct {
 	status        func() idem.Status
 	link          *idem.Link
 	retry         adapter.FetchRetry
+	stableAfter   time.Duration
 	deadLetters   *sender // dials only when it is used
 	running       running // only with a handover
 	limitLog      limitLog
@@ -62,6 +65,7 @@ func newConsumer(stopCtx context.Context, dial dialer, receiver *Receiver, cfg c
 		logger:      receiver.Logger,
 		status:      receiver.Status,
 		link:        receiver.NewLink(cfg.queue),
+		stableAfter: stableSession,
 		deadLetters: newSender(dial, 1),
 		running:     running{ids: make(map[*Delivery]string)},
 		errorLogs:   make(map[failureKind]*backoff.Throttle),

@@ -22,6 +22,8 @@ import (
 //
 // Dead letters keep their order, unless a call is interrupted or two run at once. To keep it, a
 // call reads all dead letters that earlier calls have looked at, even with a small Limit.
+//
+// While a quorum queue has no leader, a call waits or fails. It doesn't take the queue for empty.
 type DeadLetters struct {
 	dial      dialer
 	from, to  string

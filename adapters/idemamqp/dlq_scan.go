@@ -24,7 +24,8 @@ type scan struct {
 	conn    *amqp.Connection
 	channel *amqp.Channel
 
-	left        int // how many more may be taken
+	left        int  // how many more may be taken
+	counted     bool // left can be trusted; a queue without a leader reports 0 too
 	selected    int
 	unacked     map[uint64]bool // by delivery tag
 	redelivered bool            // the latest message was
@@ -55,6 +56,7 @@ func (s *scan) open() (err error) {
 	if err != nil {
 		return err
 	}
+	s.counted = s.left > 0
 	s.channel, err = s.conn.Channel()
 	return err
 }
@@ -92,7 +94,7 @@ func (s *scan) next(ctx context.Context) (*deadLetter, error) {
 }
 
 func (s *scan) take(ctx context.Context) (*deadLetter, error) {
-	if s.left == 0 {
+	if s.left == 0 && s.counted {
 		return nil, errEndOfScan
 	}
 	if err := ctx.Err(); err != nil {
@@ -102,7 +104,11 @@ func (s *scan) take(ctx context.Context) (*deadLetter, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.left--
+	if s.counted {
+		s.left--
+	} else {
+		s.left, s.counted = int(letter.msg.MessageCount), true
+	}
 	s.unacked[letter.msg.DeliveryTag], s.redelivered = true, letter.msg.Redelivered
 	return letter, nil
 }
@@ -113,7 +119,7 @@ func (s *scan) get() (*deadLetter, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case !ok: // somebody else has taken the rest
+	case !ok: // the queue is empty, or somebody else has taken the rest
 		return nil, errEndOfScan
 	}
 	return newDeadLetter(&msg), nil

@@ -29,6 +29,12 @@
 // A memory or disk alarm blocks publishing, which can delay dead letters or write some twice. If a node
 // of a cluster dies while Run is stopping on it, a quorum queue can keep the unsettled messages until
 // that node is back. With [WithHandover] or [WithDeclare], that holds from the end of Run's context on.
+//
+// A quorum queue that is first declared while most nodes are down may never get a leader.
+//
+// # Shovels and federation
+//
+// A shovel or federation keeps the id of a message, but can replace its exchange and routing key.
 package idemamqp
 
 import (
@@ -52,8 +58,9 @@ type Receiver = idem.Receiver[*Delivery]
 //
 // When the connection or the channel is closed, or the broker cancels the consumer, Run logs
 // the reason at a bounded rate, and dials again after 100 ms, and then after twice as long
-// each time, up to about 30 seconds. It waits in the same way for a broker that can't be reached
-// yet. Meanwhile the Receiver's Status is not Consuming. A lost connection or a restart of the broker
+// each time, up to about 30 seconds. A message, or a connection that has lasted 5 seconds, resets
+// that backoff. Run waits in the same way for a broker that can't be reached yet.
+// Meanwhile the Receiver's Status is not Consuming. A lost connection or a restart of the broker
 // is logged at Warn. A wrong configuration, a cancelled consumer and a queue that is gone are logged at
 // Error.
 //

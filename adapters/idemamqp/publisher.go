@@ -47,6 +47,12 @@ func AllowUnroutable() PublisherOption { return func(p *Publisher) { p.sender.ma
 // NewPublisher returns a publisher for an exchange; "" is the default exchange, on which a topic
 // is the name of a queue. It calls dial at the first Publish and after a lost connection. dial must
 // return a new connection, which the publisher closes.
+//
+// If dial outlasts a Publish, a later one takes its connection. Until then each Publish dials again, so
+// dial must be safe for concurrent use, and should have a timeout.
+//
+// A node that is cut off from its cluster confirms nothing. So the publisher also replaces its connection
+// when the context of a Publish ends after 5 seconds without any confirm, except during a resource alarm.
 func NewPublisher(dial func() (*amqp.Connection, error), exchange string, opts ...PublisherOption) *Publisher {
 	p := &Publisher{sender: newSender(dial, publishBatch), exchange: exchange, hook: new(adapter.Hook[Publishing])}
 	for _, opt := range opts {
@@ -120,7 +126,7 @@ func (p *Publisher) sendByExchange(ctx context.Context, batch []*outgoing) {
 }
 
 func (p *Publisher) validate() error {
-	if p.sender.dial == nil {
+	if p.sender.connector.dial == nil {
 		return errors.New("dial is nil")
 	}
 	return checkShortString("the exchange", p.exchange)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
+	"time"
 
 	"github.com/idem-go/idem/internal/adapter"
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -17,6 +18,8 @@ type sendConn struct {
 	*amqp.Connection
 	idle      chan *confirmChannel
 	unblocked atomic.Pointer[context.Context] // ends when the broker blocks the connection
+	stall     stall
+	dropped   atomic.Bool
 }
 
 func newSendConn(conn *amqp.Connection) *sendConn {
@@ -25,6 +28,7 @@ func newSendConn(conn *amqp.Connection) *sendConn {
 	notices := conn.NotifyBlocked(make(chan amqp.Blocking, 1))
 	go func() {
 		for notice := range notices {
+			c.stall.end()
 			if notice.Active {
 				block(fmt.Errorf("%w: %s", errBlocked, notice.Reason))
 			} else {
@@ -33,6 +37,15 @@ func newSendConn(conn *amqp.Connection) *sendConn {
 		}
 	}()
 	return c
+}
+
+func (c *sendConn) isUsable() bool { return c != nil && !c.dropped.Load() && !c.IsClosed() }
+
+// drop closes the socket without the closing handshake, which a stalled node may never finish.
+func (c *sendConn) drop() {
+	if !c.dropped.Swap(true) {
+		go func() { _ = c.CloseDeadline(time.Now()) }()
+	}
 }
 
 func (c *sendConn) unblock() (block context.CancelCauseFunc) {

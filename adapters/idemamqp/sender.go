@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/internal/adapter"
@@ -28,25 +30,23 @@ type outgoing struct {
 // of memory or disk stops reading from connections that publish, acks included. Any goroutine may
 // use it.
 type sender struct {
-	dial      dialer
+	connector *connector
 	mandatory bool
 	failFast  bool // an alarm ends the wait for confirms, though the messages may still arrive
 	maxBatch  int  // how many messages are written before their confirms are awaited
+	maxStall  time.Duration
 
 	life    context.Context // ends with close
 	end     context.CancelFunc
-	batches chan struct{}  // a semaphore
-	current chan *sendConn // holds the connection, or nil; empty while somebody dials
+	batches chan struct{} // a semaphore
 }
 
 func newSender(dial dialer, maxBatch int) *sender {
 	s := &sender{
-		dial: dial, mandatory: true, maxBatch: maxBatch,
+		connector: newConnector(dial), mandatory: true, maxBatch: maxBatch, maxStall: stallTimeout,
 		batches: make(chan struct{}, maxSendChannels),
-		current: make(chan *sendConn, 1),
 	}
 	s.life, s.end = context.WithCancel(context.Background())
-	s.current <- nil
 	return s
 }
 
@@ -81,7 +81,10 @@ func failAll(msgs []*outgoing, err error) {
 }
 
 func (s *sender) sendBatch(ctx context.Context, batch []*outgoing) {
-	conn, err := s.connection(ctx)
+	conn, err := s.connector.connection(ctx)
+	if s.life.Err() != nil {
+		err = errSenderClosed
+	}
 	if err != nil {
 		failAll(batch, err)
 		return
@@ -94,10 +97,27 @@ func (s *sender) sendBatch(ctx context.Context, batch []*outgoing) {
 			valid = append(valid, msg)
 		}
 	}
+	began := time.Now()
 	if s.failFast {
 		s.publishUntilBlocked(ctx, conn, valid)
 	} else {
 		s.publish(ctx, conn, valid)
+	}
+	s.dropIfStalled(ctx, conn, valid, began)
+}
+
+// dropIfStalled judges a connection by the results of a batch. An alarm is no reason to dial, since it
+// blocks the publishers of every node.
+func (s *sender) dropIfStalled(ctx context.Context, conn *sendConn, batch []*outgoing, began time.Time) {
+	switch {
+	case slices.ContainsFunc(batch, func(msg *outgoing) bool { return msg.err == nil }):
+		conn.stall.end()
+	case ctx.Err() == nil, s.life.Err() != nil, conn.blocked() != nil:
+	case conn.stall.extend(began) >= s.maxStall:
+		conn.drop()
+		for _, msg := range batch {
+			msg.err = fmt.Errorf("%w: %w", errStalled, msg.err)
+		}
 	}
 }
 
@@ -160,36 +180,7 @@ func (msg *outgoing) addNotes(frameSize int) {
 	msg.notes = nil
 }
 
-// connection returns the open connection, and dials if there is none.
-func (s *sender) connection(ctx context.Context) (*sendConn, error) {
-	var conn *sendConn
-	select {
-	case conn = <-s.current:
-		defer func() { s.current <- conn }()
-	case <-ctx.Done():
-	}
-	switch {
-	case s.life.Err() != nil:
-		return nil, errSenderClosed
-	case ctx.Err() != nil:
-		return nil, ctx.Err()
-	case conn != nil && !conn.IsClosed():
-		return conn, nil
-	}
-	opened, err := s.dial.connect(ctx)
-	if err != nil {
-		return nil, err
-	}
-	conn = newSendConn(opened)
-	return conn, nil
-}
-
 func (s *sender) close() error {
 	s.end()
-	conn := <-s.current
-	s.current <- nil
-	if conn == nil {
-		return nil
-	}
-	return closeConnection(conn.Connection)
+	return s.connector.close()
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
+	"time"
 
 	"github.com/idem-go/idem"
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -11,7 +12,8 @@ import (
 
 const consumerTag = "idem"
 
-var errCancelled = errors.New("the broker has cancelled the consumer: the queue was deleted, or a message was not settled within consumer_timeout")
+var errCancelled = errors.New("the broker has cancelled the consumer: " +
+	"the queue was deleted, the node of a classic queue is down, or a message was not settled within consumer_timeout")
 
 // session is a consumer on a connection of its own.
 type session struct {
@@ -97,6 +99,7 @@ func (s *session) watch() {
 func (s *session) read() error {
 	msgs := s.msgs
 	var channelClosed <-chan *amqp.Error
+	stable := time.After(s.consumer.stableAfter)
 	for {
 		select {
 		case msg, ok := <-msgs:
@@ -108,6 +111,9 @@ func (s *session) read() error {
 			default:
 				return s.whyEnded()
 			}
+		case <-stable:
+			stable = nil // which makes the select cheaper
+			s.consumer.retry.Succeeded(s.consumer.stopCtx)
 		case reason := <-channelClosed:
 			return orClosed(reason)
 		case reason := <-s.connClosed: // while a write is blocked, the client doesn't close msgs
@@ -148,7 +154,7 @@ func orClosed(reason *amqp.Error) error {
 
 func (s *session) accept(msg amqp.Delivery) {
 	c := s.consumer
-	if msg.DeliveryTag == 1 { // only a message ends the backoff: a session may fail right after its start
+	if msg.DeliveryTag == 1 { // the start of a session doesn't reset the backoff, since it may fail right away
 		c.retry.Succeeded(c.stopCtx)
 		c.warnOfStream(&msg)
 	}
