@@ -17,7 +17,7 @@ import (
 )
 
 func consume(ctx context.Context, url, stream, deadPrefix string) error {
-	conn, err := nats.Connect(url, nats.MaxReconnects(-1))
+	conn, err := nats.Connect(url, nats.MaxReconnects(-1), nats.PingInterval(5*time.Second))
 	if err != nil {
 		return err
 	}

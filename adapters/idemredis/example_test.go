@@ -32,7 +32,7 @@ func charge(_ context.Context, d *idemredis.Delivery) error {
 }
 
 func Example() {
-	rdb := redis.NewClient(&redis.Options{Addr: "127.0.0.1:6379"})
+	rdb := redis.NewClient(&redis.Options{Addr: "127.0.0.1:6379", ContextTimeoutEnabled: true})
 	if err := consume(context.Background(), rdb, "orders"); err != nil {
 		log.Print(err)
 	}
@@ -49,7 +49,7 @@ func ExampleNewDelivery() {
 }
 
 func ExampleDeadLetters() {
-	ctx, rdb := context.Background(), redis.NewClient(&redis.Options{Addr: "127.0.0.1:6379"})
+	ctx, rdb := context.Background(), redis.NewClient(&redis.Options{Addr: "127.0.0.1:6379", ContextTimeoutEnabled: true})
 
 	letters := idemredis.NewDeadLetters(rdb, "orders:dead", "orders")
 	for letter, err := range letters.List(ctx, idemdlq.Filter{Limit: 20}) {
@@ -67,7 +67,7 @@ func ExampleDeadLetters() {
 }
 
 func ExamplePublisher_WithHook() {
-	rdb := redis.NewClient(&redis.Options{Addr: "127.0.0.1:6379"})
+	rdb := redis.NewClient(&redis.Options{Addr: "127.0.0.1:6379", ContextTimeoutEnabled: true})
 
 	publisher := idemredis.NewPublisher(rdb).WithHook(func(_ context.Context, m idemoutbox.Message, out *redis.XAddArgs) error {
 		out.Values = []string{"event_id", m.ID, "payload", string(m.Body)}

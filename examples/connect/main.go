@@ -29,7 +29,9 @@ import (
 	"github.com/idem-go/idem/idemstore/pgstore"
 )
 
-var postgresDSN = cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable")
+// The timeouts and target_session_attrs let work resume when a machine dies: see docs/failover.md.
+var postgresDSN = cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"),
+	"postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable&target_session_attrs=read-write&connect_timeout=2&pool_ping_timeout=1s")
 
 func main() {
 	addr := flag.String("listen", "127.0.0.1:8080", "the `address` of the service")

@@ -136,7 +136,7 @@ func openDatabase(ctx context.Context, dir, name string) (*sql.DB, error) {
 
 // openBroker connects, and declares the stream, its consumers and a stream for their dead letters.
 func openBroker(ctx context.Context, url string) (jetstream.JetStream, error) {
-	conn, err := nats.Connect(url, nats.MaxReconnects(-1), nats.Timeout(10*time.Second))
+	conn, err := nats.Connect(url, nats.MaxReconnects(-1), nats.PingInterval(5*time.Second), nats.Timeout(10*time.Second))
 	if err != nil {
 		return nil, err
 	}

@@ -29,10 +29,12 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
+// The timeouts and target_session_attrs let work resume when a machine dies: see docs/failover.md.
 var (
-	amqpURL     = cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/")
-	postgresDSN = cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"), "postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable")
-	probeAddr   = cmp.Or(os.Getenv("PROBE_ADDR"), "127.0.0.1:0")
+	amqpURL     = cmp.Or(os.Getenv("IDEM_AMQP_URL"), "amqp://guest:guest@127.0.0.1:5672/?connection_timeout=5000")
+	postgresDSN = cmp.Or(os.Getenv("IDEM_POSTGRES_DSN"),
+		"postgres://postgres:postgres@127.0.0.1:5432/test?sslmode=disable&target_session_attrs=read-write&connect_timeout=2&pool_ping_timeout=1s")
+	probeAddr = cmp.Or(os.Getenv("PROBE_ADDR"), "127.0.0.1:0")
 )
 
 const (

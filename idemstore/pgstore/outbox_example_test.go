@@ -16,7 +16,7 @@ import (
 // Enqueue works in any transaction. Under InTx, pgstore.Tx returns the one to pass.
 func ExampleOutbox_Enqueue() {
 	ctx := context.Background()
-	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
+	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL")) // with the settings of docs/failover.md
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func ExampleOutbox_Enqueue() {
 // When their cause is fixed, hand the parked messages back to the relay.
 func ExampleOutbox_parked() {
 	ctx := context.Background()
-	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
+	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL")) // with the settings of docs/failover.md
 	if err != nil {
 		log.Fatal(err)
 	}
