@@ -54,7 +54,7 @@ func (s *Store) Outbox(name string, opts ...idemoutbox.Option) *Outbox {
 		pool = vitessOutboxPool{outboxPool{s.db}, s}
 		adminPool = pool
 	}
-	table := sqloutbox.New(pool, s.dialect.outbox(), s.schema, name, opts).WithTimeout(s.timeout)
+	table := sqloutbox.New(connectingPool{pool, s}, s.dialect.outbox(), s.schema, name, opts).WithTimeout(s.timeout)
 	admin := sqloutbox.New(adminPool, s.dialect.outbox(), s.schema, name, opts).WithTimeout(s.timeout)
 	return &Outbox{Store: table, Admin: admin, table: table, admin: admin, store: s}
 }

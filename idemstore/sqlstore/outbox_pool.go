@@ -51,6 +51,22 @@ func (p mysqlOutboxPool) Query(ctx context.Context, query string, args []any, ea
 	})
 }
 
+// connectingPool is for the relay, whose deadlines may be shorter than it takes to connect past a dead host.
+type connectingPool struct {
+	sqloutbox.DB
+	store *Store
+}
+
+func (p connectingPool) Exec(ctx context.Context, query string, args []any) (int64, error) {
+	defer p.store.connectAfterDeadline(ctx)
+	return p.DB.Exec(ctx, query, args)
+}
+
+func (p connectingPool) Query(ctx context.Context, query string, args []any, each func(sqloutbox.Row) error) error {
+	defer p.store.connectAfterDeadline(ctx)
+	return p.DB.Query(ctx, query, args, each)
+}
+
 func execAndCount(ctx context.Context, tx Tx, query string, args []any) (int64, error) {
 	result, err := tx.ExecContext(ctx, query, args...)
 	if err != nil {

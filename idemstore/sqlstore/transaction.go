@@ -152,6 +152,9 @@ func (r *inTx) transactOnce(ctx context.Context, do func(*transaction) error) er
 	t, err := call.next(ctx)
 	stop()
 	switch {
+	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
+		r.connectAfterDeadline(ctx)
+		return fmt.Errorf("sqlstore: begin: no connection, since the pool is full or the database doesn't respond: %w", ctx.Err())
 	case err != nil && ctx.Err() != nil:
 		return ctx.Err()
 	case err != nil:

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/internal/inboxtest"
 	"github.com/idem-go/idem/idemstore/internal/storetest"
@@ -154,7 +155,9 @@ func TestWorkMayOutlastTheCallTimeout(t *testing.T) {
 func TestConnectingMayTakeLongerThanACall(t *testing.T) {
 	t.Parallel()
 	var config *pgx.ConnConfig
-	newAppOn(t, openPostgresWith(t, func(c *pgx.ConnConfig) { config = c }), PostgreSQL)
+	admin := openPostgresWith(t, func(c *pgx.ConnConfig) { config = c })
+	newAppOn(t, admin, PostgreSQL)
+	migratedOutbox(t, admin, PostgreSQL)
 	type hastyKey struct{}
 	slow := stdlib.OptionAfterConnect(func(ctx context.Context, _ *pgx.Conn) error {
 		if expire, hasty := ctx.Value(hastyKey{}).(func()); hasty {
@@ -163,16 +166,37 @@ func TestConnectingMayTakeLongerThanACall(t *testing.T) {
 		}
 		return ctx.Err()
 	})
-	db := closed(t, stdlib.OpenDB(*config, slow))
-	store := New(db, PostgreSQL)
-	lookUp := func() error { // like a guard, whose deadline is shorter than connecting takes
-		ctx, expire := storetest.WithExpiry(t.Context())
-		_, _, err := store.Lookup(context.WithValue(ctx, hastyKey{}, expire), claimOf("k").ID)
-		return err
+	// Each caller's deadline is shorter than connecting takes. The keys are what their errors say.
+	for text, call := range map[string]func(context.Context, *Store) error{
+		"look-up": func(ctx context.Context, s *Store) error { _, _, err := s.Lookup(ctx, claimOf("k").ID); return err },
+		"lease": func(ctx context.Context, s *Store) error {
+			_, err := s.Outbox("events").Acquire(ctx, "relay", time.Hour)
+			return err
+		},
+		"fetch": func(ctx context.Context, s *Store) error {
+			_, err := s.Outbox("events").Fetch(ctx, idemoutbox.Scan{Limit: 1, MaxBytes: 1})
+			return err
+		},
+		"no connection": func(ctx context.Context, s *Store) error {
+			_, err := s.InSQLTx(nil).Run(ctx, idemstore.Claim{}, time.Hour, func(context.Context) ([]byte, error) { return nil, nil })
+			return err
+		},
+	} {
+		t.Run(text, func(t *testing.T) {
+			t.Parallel()
+			db := closed(t, stdlib.OpenDB(*config, slow))
+			store := New(db, PostgreSQL)
+			hastyCall := func() error {
+				ctx, expire := storetest.WithExpiry(t.Context())
+				return call(context.WithValue(ctx, hastyKey{}, expire), store)
+			}
+			err := hastyCall()
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.ErrorContains(t, err, text)
+			testkit.Eventually(t, "the store connects in the background", func() bool { return db.Stats().Idle > 0 })
+			require.NoError(t, hastyCall())
+		})
 	}
-	require.ErrorIs(t, lookUp(), context.DeadlineExceeded)
-	testkit.Eventually(t, "the store connects in the background", func() bool { return db.Stats().Idle > 0 })
-	require.NoError(t, lookUp())
 }
 
 // openBehindProxy is d.open with a proxy in front of the server, if there is a server.
