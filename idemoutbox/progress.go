@@ -64,7 +64,8 @@ const (
 const (
 	fullPoolHint = "if handlers fill the connection pool, give the outbox its own; " +
 		"a pooler such as PgBouncer has one pool for each user and database, so give the outbox its own user there; on SQLite, share one connection"
-	freePoolHint = "the database may be slow; behind a pooler such as PgBouncer, the outbox needs its own user; on SQLite, share one connection"
+	freePoolHint    = "the database may be slow; behind a pooler such as PgBouncer, the outbox needs its own user; on SQLite, share one connection"
+	unknownPoolHint = "the database may be down or slow; if handlers fill the connection pool, give the outbox its own"
 )
 
 // watchForStarvation times a call of Acquire, which ends with done.
@@ -87,7 +88,9 @@ func (r *relayRun) watchForStarvation() (done func(error)) {
 		}
 		args := []any{"waited", waited}
 		switch {
-		case full || !ok:
+		case !ok:
+			args = append(args, "hint", unknownPoolHint)
+		case full:
 			args = append(args, "hint", fullPoolHint)
 		case err == nil: // otherwise the logged error names the cause
 			args = append(args, "hint", freePoolHint)

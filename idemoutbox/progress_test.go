@@ -121,3 +121,12 @@ func TestAStarvedRelayNamesThePool(t *testing.T) {
 		})
 	}
 }
+
+func TestAStoreWithoutSQLGetsNoAdviceOnPgBouncer(t *testing.T) {
+	simulate(t, func(t *testing.T, h *harness) {
+		h.start(Relay{Store: faultyStore{h, func(ctx context.Context, _ string) error { <-ctx.Done(); return errDown }}})
+		h.after(defaultLease + time.Second)
+		require.Equal(t, 1, h.logged("the database may be down"))
+		require.Zero(t, h.logged("PgBouncer"))
+	})
+}
