@@ -289,7 +289,7 @@ func queueURL(ctx context.Context, client *sqs.Client, queue string) (string, er
 }
 
 func openRedisStreams(ctx context.Context, addr *address, r route) (idemdlq.Queue, func(), error) {
-	client, err := connectRedis(ctx, addr)
+	client, err := connectRedisBroker(ctx, addr, r.from, cmp.Or(r.to, r.from))
 	if err != nil {
 		return nil, nil, err
 	}

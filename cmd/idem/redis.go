@@ -5,8 +5,10 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"maps"
 	"net/url"
+	"slices"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/redis/go-redis/v9/logging"
@@ -16,6 +18,22 @@ func (a *address) isRedis() bool { return brokers[a.scheme] == redisStreams }
 
 // connectRedisStore follows a node to its cluster, since the node has only some of the claims.
 func connectRedisStore(ctx context.Context, addr *address) (redis.UniversalClient, error) {
+	return followRedis(ctx, addr, func(*redis.Client) bool { return true })
+}
+
+// connectRedisBroker follows a node to its cluster only if the node lacks one of the streams. Behind a
+// tunnel, the cluster's own addresses may be out of reach.
+func connectRedisBroker(ctx context.Context, addr *address, streams ...string) (redis.UniversalClient, error) {
+	return followRedis(ctx, addr, func(node *redis.Client) bool {
+		return slices.ContainsFunc(streams, func(stream string) bool {
+			err := node.XRange(ctx, stream, "+", "-").Err() // an empty range
+			return redis.HasErrorPrefix(err, "MOVED") || redis.HasErrorPrefix(err, "ASK")
+		})
+	})
+}
+
+// followRedis is connectRedis for an address that may be a cluster's node or a sentinel without saying so.
+func followRedis(ctx context.Context, addr *address, needsCluster func(node *redis.Client) bool) (redis.UniversalClient, error) {
 	asCluster := *addr
 	asCluster.params = maps.Clone(addr.params)
 	asCluster.params.Set("cluster", "true")
@@ -26,11 +44,18 @@ func connectRedisStore(ctx context.Context, addr *address) (redis.UniversalClien
 		return client, err
 	}
 	hello := redis.NewMapStringInterfaceCmd(ctx, "hello") // unlike INFO it needs no permission
-	if node.Process(ctx, hello) != nil || hello.Val()["mode"] != "cluster" {
+	if node.Process(ctx, hello) != nil {
 		return node, nil
 	}
-	_ = node.Close()
-	return connectRedis(ctx, &asCluster)
+	switch mode := hello.Val()["mode"]; {
+	case mode == "sentinel":
+		_ = node.Close()
+		return nil, fmt.Errorf("%s is a Redis Sentinel, so its address needs the parameter master_name", node.Options().Addr)
+	case mode == "cluster" && needsCluster(node):
+		_ = node.Close()
+		return connectRedis(ctx, &asCluster)
+	}
+	return node, nil
 }
 
 // connectRedis connects to a server, a cluster or sentinels, as a store or as a broker.

@@ -41,6 +41,15 @@ func TestRedisClusterIsListedWholeThroughAnyNode(t *testing.T) {
 		require.Len(t, shell{}.json(t, 0, "claims", "unfinished", "--store", "redis://"+hosts), 30)
 	}
 	requireFindings(t, shell{env: []string{"IDEM_STORE=redis://" + first}}, "claims warning setting", "claims warning setting")
+
+	for _, node := range []string{first, second} { // which have one of the streams each
+		require.NoError(t, cluster.XAdd(t.Context(), &redis.XAddArgs{Stream: "a", Values: []string{"body", "paid"}}).Err())
+		require.NoError(t, cluster.XGroupCreateMkStream(t.Context(), "b", node, "0").Err())
+		sh := brokerShell("redis://" + node)
+		require.Len(t, sh.json(t, 0, "dlq", "list", "a"), 1)
+		sh.run(t, 0, "dlq", "redrive", "a", "--to", "b", "--yes")
+	}
+	require.EqualValues(t, 2, cluster.XLen(t.Context(), "b").Val())
 }
 
 func TestRedisSentinel(t *testing.T) {
@@ -58,6 +67,9 @@ func TestRedisSentinel(t *testing.T) {
 		sh := shell{env: []string{"IDEM_STORE=redis://" + url + "&master_name=shop"}}
 		require.Equal(t, []string{claim.ID.Key()}, field(sh.json(t, 0, "claims", "unfinished"), "provider_key"))
 		requireFindings(t, sh, "claims warning setting")
+	}
+	for _, args := range [][]string{{"claims", "unfinished", "--store"}, {"dlq", "list", "dead", "--broker"}} {
+		require.Contains(t, shell{}.run(t, exitFailed, append(args, "redis://:hunter2@"+sentinel)...).stderr, "needs the parameter master_name")
 	}
 }
 
