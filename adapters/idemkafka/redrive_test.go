@@ -62,6 +62,17 @@ func TestRedriveMovesAllPartitions(t *testing.T) {
 	})
 }
 
+func TestDeadLettersWithoutALeaderDoNotLookEmpty(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		for _, key := range []kmsg.Key{kmsg.Metadata, kmsg.ListOffsets} {
+			c := newCluster(t, 1)
+			c.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Topic: dead, Err: kerr.LeaderNotAvailable, Count: -1})
+			_, err := Redrive(t.Context(), c.producer, dead, topic)
+			require.ErrorContains(t, err, "listing offsets")
+		}
+	})
+}
+
 func TestRedriveKeepsWhatItCouldNotMove(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c := newCluster(t, 1)

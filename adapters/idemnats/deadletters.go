@@ -103,6 +103,10 @@ func (l *DeadLetters) openCursor(ctx context.Context, filter idemdlq.Filter) (*c
 		return nil, err
 	}
 	info := stream.CachedInfo()
+	if info.Config.Replicas > 1 && info.Cluster != nil && info.Cluster.Leader == "" {
+		// The response is from a replica, which may have missed dead letters.
+		return nil, fmt.Errorf("stream %q has no leader", info.Config.Name)
+	}
 	if t := info.Config.SubjectTransform; changes(t, l.subjects()) {
 		return nil, fmt.Errorf("%w: stream %q has a subject transform to %q, so dead letters have lost their subjects",
 			idemdlq.ErrRefused, info.Config.Name, t.Destination)
