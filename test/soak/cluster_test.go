@@ -29,20 +29,29 @@ const clusterPatience = 3 * time.Minute
 type cluster struct {
 	t     *testing.T
 	home  string // of the programs
+	epmd  string // the address at which nodes look each other up
 	nodes []*node
 	dials atomic.Uint32
 }
 
 type node struct {
 	name, url string
+	peerAddr  string // for the other nodes
 	env       []string
 	log       string
 	kill      func()
 }
 
 func startCluster(t *testing.T, home string) *cluster {
-	c := &cluster{t: t, home: home}
+	c := newCluster(t, home)
+	c.start(c.nodes...)
+	return c
+}
+
+// newCluster returns a cluster whose nodes haven't started.
+func newCluster(t *testing.T, home string) *cluster {
 	dir, ports := t.TempDir(), freePorts(t, 7)
+	c := &cluster{t: t, home: home, epmd: "127.0.0.1:" + ports[6]}
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o400))
@@ -65,12 +74,11 @@ func startCluster(t *testing.T, home string) *cluster {
 	}
 	for i, name := range names {
 		addr := "127.0.0.1:" + ports[i]
-		n := &node{name: name, url: "amqp://guest:guest@" + addr + "/", log: filepath.Join(dir, name+".out")}
+		n := &node{name: name, url: "amqp://guest:guest@" + addr + "/", peerAddr: "127.0.0.1:" + ports[3+i], log: filepath.Join(dir, name+".out")}
 		n.env = append(slices.Clone(env), "RABBITMQ_NODENAME="+name, "RABBITMQ_DIST_PORT="+ports[3+i],
 			"RABBITMQ_CONFIG_FILE="+write(name+".conf", config+"listeners.tcp.local = "+addr+"\n"))
 		c.nodes = append(c.nodes, n)
 	}
-	c.start(c.nodes...)
 	return c
 }
 
@@ -111,8 +119,10 @@ func (c *cluster) start(nodes ...*node) {
 	}
 }
 
+func (n *node) dial() (*amqp.Connection, error) { return amqp.Dial(n.url) }
+
 func (n *node) isUp() bool {
-	conn, err := amqp.Dial(n.url)
+	conn, err := n.dial()
 	return err == nil && conn.Close() == nil
 }
 

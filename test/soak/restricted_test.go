@@ -79,6 +79,13 @@ func (r restricted) alarm() {
 		return nil
 	}, idemamqp.WithDeclare())
 	testkit.Eventually(r, "all are settled", func() bool { return handled.Load() == 900 && r.count("alarm.dead") == 100 })
+
+	var dials atomic.Int32
+	publisher := idemamqp.NewPublisher(func() (*amqp.Connection, error) { dials.Add(1); return r.node.dial() }, "amq.fanout")
+	defer publisher.Close()
+	require.ErrorIs(r, publishLikeARelay(r.T, publisher, "alarm"), context.DeadlineExceeded)
+	require.ErrorContains(r, publishLikeARelay(r.T, publisher, "alarm"), "blocks publishers")
+	assert.EqualValues(r, 1, dials.Load(), "an alarm is no reason to dial")
 }
 
 func (r restricted) readOnlyRedrive() {
