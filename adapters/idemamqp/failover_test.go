@@ -3,6 +3,7 @@ package idemamqp
 import (
 	"bytes"
 	"context"
+	"errors"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -106,10 +107,11 @@ func TestAConnectionThatConfirmsNothingIsReplaced(t *testing.T) {
 
 	proxy.FailAt(1, testproxy.SilenceRequest)
 	var err error
-	for first.isUsable() { // at most until the heartbeats are missed
+	testkit.Eventually(t, "the stall is noticed", func() bool {
 		err = q.publishWithin(moment, p)
-	}
-	require.ErrorIs(t, err, errStalled)
+		return errors.Is(err, errStalled)
+	})
+	require.False(t, first.isUsable())
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.NoError(t, q.publishWithin(testkit.Patience, p))
 	testkit.Eventually(t, "the first connection is closed", first.IsClosed)
