@@ -66,6 +66,12 @@ test-vitess: export GO_TEST = $(go-test),slow -p 1 -timeout 30m -run Vitess $(TE
 test-vitess: services $(gotestsum) ## test on Vitess, whose first build takes some minutes; needs micromamba
 	scripts/servers test vitess
 
+# The rows mostly wait, so all run at once. test-slow-go runs them too.
+.PHONY: test-failover
+test-failover: services ## silence a machine under each client, and print when work has resumed; needs micromamba
+	@scripts/servers install kafka44
+	go test -count=1 -vet=off -tags synctests,slow -parallel 16 -timeout 20m -v $(TESTFLAGS) ./test/failover
+
 # Some slow tests start a cluster of the version that has a fault.
 .PHONY: kafka-jars
 test-slow-go test-slow-servers: kafka-jars

@@ -74,6 +74,8 @@ type Receiver = idem.Receiver[*Delivery]
 // after a loss. It returns an error if the consumer doesn't exist or is deleted, and if the
 // connection is closed for good. By default, nats.go closes it after 60 attempts to connect, or when
 // its login is refused twice: see nats.MaxReconnects and nats.IgnoreAuthErrorAbort.
+//
+// Run also returns an error if it can't read the consumer at its start, as during an election.
 func Run(ctx context.Context, js jetstream.JetStream, stream, consumer string, r *Receiver, workers int, opts ...Option) error {
 	if js == nil || r == nil {
 		return errors.New("idemnats: Run: JetStream or the receiver is nil")

@@ -99,6 +99,11 @@ func (c *Cluster) Stop(broker int) { c.end(c.nodes[broker], syscall.SIGTERM) }
 // Kill ends a broker at once.
 func (c *Cluster) Kill(broker int) { c.end(c.nodes[broker], syscall.SIGKILL) }
 
+// Signal sends a signal to a broker, such as SIGSTOP to freeze it.
+func (c *Cluster) Signal(broker int, signal os.Signal) error {
+	return c.nodes[broker].cmd.Process.Signal(signal)
+}
+
 // Restart starts a stopped or killed broker with its data and addresses, and waits until it serves.
 func (c *Cluster) Restart(broker int) {
 	c.t.Helper()

@@ -16,7 +16,7 @@ import (
 )
 
 // Server returns the replica set of one node that the tests of a process share.
-func Server(t testing.TB) *mongotest.Node { return mongotest.Shared(t, send) }
+func Server(t testing.TB) *mongotest.Node { return mongotest.Shared(t, Send) }
 
 // Database returns an empty database on [Server], with a client of its own.
 func Database(t testing.TB) *mongo.Database {
@@ -30,8 +30,8 @@ func connect(url string) (*mongo.Client, error) {
 	return mongo.Connect(options.Client().ApplyURI(url).SetServerMonitoringMode(options.ServerMonitoringModePoll))
 }
 
-// send is a mongotest.Command.
-func send(ctx context.Context, url, command string) (string, error) {
+// Send is a mongotest.Command.
+func Send(ctx context.Context, url, command string) (string, error) {
 	var doc bson.D
 	if err := bson.UnmarshalExtJSON([]byte(command), false, &doc); err != nil {
 		return "", err
