@@ -94,7 +94,8 @@ func (q *DeadLetters) list(ctx context.Context, filter idemdlq.Filter, yield fun
 // The header idem-redriven-to keeps that route from applying to other messages that inherit the
 // headers.
 //
-// Redrive checks that it can publish before it takes a dead letter. If the target refuses a dead
+// Redrive checks that it can publish before it takes a dead letter, unless the queue had no leader
+// and so seemed empty. If the target refuses a dead
 // letter twice, and the dead-letter queue may have a delivery limit, Redrive publishes the letter
 // to the end of that queue, which resets its count. A crash or a lost connection still costs up to
 // 25 dead letters one delivery each.

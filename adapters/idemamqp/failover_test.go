@@ -118,6 +118,26 @@ func TestAConnectionThatConfirmsNothingIsReplaced(t *testing.T) {
 	assert.Equal(t, 2, proxy.Connections())
 }
 
+func TestAnImpatientCallInterruptsNoOther(t *testing.T) {
+	t.Parallel()
+	q := newQueueWith(t, nil)
+	proxy, dial := proxied(t)
+	p := newTestPublisher(t, dial, "")
+	p.sender.maxStall = time.Nanosecond
+	require.NoError(t, q.publishWithin(testkit.Patience, p))
+	first, _ := p.sender.connector.current()
+
+	proxy.FreezeResponses()
+	patient := make(chan error, 1)
+	go func() { patient <- q.publishWithin(testkit.Patience, p) }()
+	q.holds(q.name, 2)
+	testkit.Eventually(t, "the stall is noticed", func() bool { return errors.Is(q.publishWithin(moment, p), errStalled) })
+	require.Error(t, q.publishWithin(moment, p), "a new connection gets no response either")
+	proxy.Restore()
+	require.NoError(t, <-patient)
+	testkit.Eventually(t, "the first connection is closed", first.IsClosed)
+}
+
 // One queue without a leader must not interrupt the messages for other queues.
 func TestAConnectionThatConfirmsOtherCallsIsKept(t *testing.T) {
 	t.Parallel()

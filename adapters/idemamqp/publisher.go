@@ -52,7 +52,8 @@ func AllowUnroutable() PublisherOption { return func(p *Publisher) { p.sender.ma
 // dial must be safe for concurrent use, and should have a timeout.
 //
 // A node that is cut off from its cluster confirms nothing. So the publisher also replaces its connection
-// when the context of a Publish ends after 5 seconds without any confirm, except during a resource alarm.
+// when the context of a Publish ends and no call has succeeded for 5 seconds, except during a resource alarm.
+// Other calls that are under way keep the old connection.
 func NewPublisher(dial func() (*amqp.Connection, error), exchange string, opts ...PublisherOption) *Publisher {
 	p := &Publisher{sender: newSender(dial, publishBatch), exchange: exchange, hook: new(adapter.Hook[Publishing])}
 	for _, opt := range opts {

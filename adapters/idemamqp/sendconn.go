@@ -19,7 +19,8 @@ type sendConn struct {
 	idle      chan *confirmChannel
 	unblocked atomic.Pointer[context.Context] // ends when the broker blocks the connection
 	stall     stall
-	dropped   atomic.Bool
+	dropped   atomic.Bool  // it takes no new batch
+	batches   atomic.Int32 // those that are under way
 }
 
 func newSendConn(conn *amqp.Connection) *sendConn {
@@ -41,9 +42,10 @@ func newSendConn(conn *amqp.Connection) *sendConn {
 
 func (c *sendConn) isUsable() bool { return c != nil && !c.dropped.Load() && !c.IsClosed() }
 
-// drop closes the socket without the closing handshake, which a stalled node may never finish.
-func (c *sendConn) drop() {
-	if !c.dropped.Swap(true) {
+// endBatch closes a dropped connection after its last batch, since a more patient call may still get its confirms.
+// It skips the closing handshake, which a stalled node may never finish.
+func (c *sendConn) endBatch() {
+	if c.batches.Add(-1) == 0 && c.dropped.Load() {
 		go func() { _ = c.CloseDeadline(time.Now()) }()
 	}
 }

@@ -89,6 +89,8 @@ func (s *sender) sendBatch(ctx context.Context, batch []*outgoing) {
 		failAll(batch, err)
 		return
 	}
+	conn.batches.Add(1)
+	defer conn.endBatch()
 	valid := make([]*outgoing, 0, len(batch))
 	for _, msg := range batch {
 		msg.addNotes(conn.Config.FrameSize)
@@ -114,7 +116,7 @@ func (s *sender) dropIfStalled(ctx context.Context, conn *sendConn, batch []*out
 		conn.stall.end()
 	case ctx.Err() == nil, s.life.Err() != nil, conn.blocked() != nil:
 	case conn.stall.extend(began) >= s.maxStall:
-		conn.drop()
+		conn.dropped.Store(true)
 		for _, msg := range batch {
 			msg.err = fmt.Errorf("%w: %w", errStalled, msg.err)
 		}
