@@ -104,5 +104,6 @@ func open(dsn string, connections int) (*gorm.DB, *sql.DB, error) {
 	}
 	db.SetMaxOpenConns(connections)
 	db.SetMaxIdleConns(connections)
+	db.SetConnMaxIdleTime(20 * time.Second) // or after a failover, a lone message would try each dead connection
 	return orm, db, nil
 }

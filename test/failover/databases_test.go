@@ -57,17 +57,20 @@ func pgxpoolHosts(settings string) func(*testing.T) system {
 	}
 }
 
-func stdlibHosts(settings string) func(*testing.T) system {
+// SetConnMaxIdleTime has the name of the pool's method, so that a row reads like the manual.
+type SetConnMaxIdleTime time.Duration
+
+func stdlibHosts(settings string, idle SetConnMaxIdleTime) func(*testing.T) system {
 	return func(t *testing.T) system {
 		first, second, f := twoAddresses(t, startPostgres(t))
 		config, err := pgx.ParseConfig(postgresURL(first+","+second, settings))
 		require.NoError(t, err)
-		return system{onSQL(t, stdlib.GetConnector(*config), sqlstore.PostgreSQL), healthyBroker(t), f}
+		return system{onSQL(t, stdlib.GetConnector(*config), sqlstore.PostgreSQL, idle), healthyBroker(t), f}
 	}
 }
 
 // mysqlAddress has one name, which moves to the second machine.
-func mysqlAddress(settings string) func(*testing.T) system {
+func mysqlAddress(settings string, idle SetConnMaxIdleTime) func(*testing.T) system {
 	return func(t *testing.T) system {
 		_, dsn := testkit.MySQLDatabase(t)
 		dsn, _, _ = strings.Cut(dsn, "?")
@@ -82,7 +85,7 @@ func mysqlAddress(settings string) func(*testing.T) system {
 		connector, err := mysql.NewConnector(config)
 		require.NoError(t, err)
 		move := func() { f.awaitRecovery(); addr.Store(&second) }
-		return system{onSQL(t, connector, sqlstore.MySQL), healthyBroker(t), fault{f.silence, move}}
+		return system{onSQL(t, connector, sqlstore.MySQL, idle), healthyBroker(t), fault{f.silence, move}}
 	}
 }
 
@@ -149,11 +152,12 @@ func onPgxpool(t *testing.T, url string) func(string) database {
 	}
 }
 
-func onSQL(t *testing.T, connector driver.Connector, dialect sqlstore.Dialect) func(string) database {
+func onSQL(t *testing.T, connector driver.Connector, dialect sqlstore.Dialect, idle SetConnMaxIdleTime) func(string) database {
 	open := func(size int) *sql.DB {
 		db := sql.OpenDB(connector)
 		db.SetMaxOpenConns(size)
 		db.SetMaxIdleConns(size)
+		db.SetConnMaxIdleTime(time.Duration(idle))
 		t.Cleanup(func() { _ = db.Close() })
 		return db
 	}

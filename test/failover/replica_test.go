@@ -36,6 +36,7 @@ type replica struct {
 	system
 	t                   *testing.T
 	name, queue, events string
+	orders              int // how many it gets in all
 	paused, resume      chan struct{}
 	log                 testkit.Log
 
@@ -46,9 +47,9 @@ type replica struct {
 	handled, published, responded tally
 }
 
-func newReplica(t *testing.T, name string, s system) *replica {
+func newReplica(t *testing.T, name string, s system, orders int) *replica {
 	r := &replica{
-		system: s, t: t, name: name, queue: s.broker.newQueue(), events: s.broker.newQueue(),
+		system: s, t: t, name: name, orders: orders, queue: s.broker.newQueue(), events: s.broker.newQueue(),
 		paused: make(chan struct{}), resume: make(chan struct{}),
 	}
 	t.Cleanup(func() {
@@ -169,20 +170,21 @@ func (r *replica) await(n int, since time.Time) {
 	}
 }
 
-// checkCounts asks the database and the broker whether the replica's work is there, and only once.
+// checkCounts asks the database and the broker whether the replica's work is there, and only once. The broker may
+// have an event twice, but under one id.
 func (r *replica) checkCounts(db database) {
-	for kind, want := range map[string]int{"bill": orders, "payment": orders / ordersPerRequest} {
+	for kind, want := range map[string]int{"bill": r.orders, "payment": r.orders / ordersPerRequest} {
 		got, err := db.count(r.t.Context(), r.name+" "+kind)
 		require.NoError(r.t, err)
 		assert.EqualValues(r.t, want, got, "the %s replica's %ss", r.name, kind)
 	}
-	assert.Equal(r.t, orders, r.published.count(), "the ids of the events")
+	assert.Equal(r.t, r.orders, r.published.count(), "the ids of the events")
 
 	var arrived tally
 	client := r.broker.connect(r.broker.healthy)
 	note := func(_ context.Context, d idem.Delivery) error { arrived.add(orderOf(d)); return nil }
 	stop := testkit.Start(r.t, func(ctx context.Context) error { return client.consume(ctx, consumer{r, r.events, note}) })
-	testkit.Eventually(r.t, "each order's event arrives", func() bool { return arrived.count() == orders })
+	testkit.Eventually(r.t, "each order's event arrives", func() bool { return arrived.count() == r.orders })
 	require.NoError(r.t, stop())
 }
 
@@ -226,9 +228,9 @@ func (t *tally) count() int {
 	return len(t.ids)
 }
 
-// secondsAfter returns when the latest id came.
+// secondsAfter returns when the latest id came, or 0 if that was earlier.
 func (t *tally) secondsAfter(start time.Time) float64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.latest.Sub(start).Seconds()
+	return max(t.latest.Sub(start), 0).Seconds()
 }
