@@ -57,10 +57,12 @@ func adaptToDemo(s *service) {
 }
 
 // publishAfterCommit is the mistake that the outbox prevents.
-func (s *service) publishAfterCommit(ctx context.Context, m idemoutbox.Message) error {
-	m.ID = rand.Text()
+func (s *service) publishAfterCommit(ctx context.Context, msgs ...idemoutbox.Message) error {
+	for i := range msgs {
+		msgs[i].ID = rand.Text()
+	}
 	sqlstore.AfterCommit(ctx, func(ctx context.Context) {
-		if err := s.relay.Publisher.Publish(ctx, []idemoutbox.Message{m})[0]; err != nil {
+		if err := errors.Join(s.relay.Publisher.Publish(ctx, msgs)...); err != nil {
 			log.Printf("publish: %v", err)
 		}
 	})

@@ -24,7 +24,7 @@ type service struct {
 	js    jetstream.JetStream
 	inTx  idemstore.Runner
 	relay *idemoutbox.Relay
-	emit  func(context.Context, idemoutbox.Message) error
+	emit  func(context.Context, ...idemoutbox.Message) error
 }
 
 func newService(ctx context.Context, name string, db *sql.DB, js jetstream.JetStream) (*service, error) {
@@ -32,9 +32,7 @@ func newService(ctx context.Context, name string, db *sql.DB, js jetstream.JetSt
 	outbox := sqlstore.NewOutbox(db, sqlstore.SQLite, name)
 	s := &service{name: name, db: db, js: js, inTx: store.InSQLTx(nil)}
 	s.relay = &idemoutbox.Relay{Store: outbox, Publisher: idemnats.NewPublisher(js), Drain: 5 * time.Second}
-	s.emit = func(ctx context.Context, m idemoutbox.Message) error {
-		return outbox.Enqueue(ctx, sqlstore.DB(ctx, db), m)
-	}
+	s.emit = outbox.Enqueuer(db).Enqueue
 	return s, errors.Join(store.Migrate(ctx), outbox.Migrate(ctx))
 }
 

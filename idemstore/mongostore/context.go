@@ -109,6 +109,18 @@ func (t *transaction) isIn(p phase) bool {
 	return t.phase == p
 }
 
+func (t *transaction) isUsed() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.used
+}
+
+func (t *transaction) markUnused() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.used = false
+}
+
 // holds reports whether the work is running, and has that claim of the store s.
 func (t *transaction) holds(s *Store, id idemstore.ID) bool {
 	return t.claim.ID == id && t.store.claims.Database().Name() == s.claims.Database().Name() && t.isIn(working)

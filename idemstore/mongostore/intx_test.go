@@ -238,6 +238,19 @@ func TestWorkThatNeverAsksForTheSessionGetsOneWarning(t *testing.T) {
 	assert.Len(t, a.log.Lines("WARN", "without using its transaction", "c.UserContext()"), 1)
 }
 
+func TestEnqueueHidesNoWriteWithAnotherContext(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	require.NoError(t, a.run(t.Context(), "pays later", func(ctx context.Context) error { return errors.Join(a.enqueue(ctx), a.pay(ctx)) }))
+	require.NoError(t, a.run(t.Context(), "forwards", func(ctx context.Context) error { mongo.SessionFromContext(ctx); return a.enqueue(ctx) }))
+	require.Empty(t, a.log.String())
+	for _, name := range []string{"first", "second"} {
+		require.NoError(t, a.run(t.Context(), name, func(ctx context.Context) error { return errors.Join(a.pay(t.Context()), a.enqueue(ctx)) }))
+		assert.Len(t, a.log.Lines("WARN", "only to enqueue", "rig_test.go:"), 1)
+	}
+	a.requireCounts(4, 3, 4)
+}
+
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	a, ctx := newApp(t), t.Context()

@@ -72,11 +72,18 @@ func (o *Outbox) Migrate(ctx context.Context) error {
 // other error. Under InTx the work then fails, even if it ignores the error. There Enqueue also refuses a context with
 // another session, and a call under a ClaimFirst, whose work a retry would skip.
 //
+// The store warns if work under InTx uses its transaction for nothing else, since it may be writing with another
+// context. A handler that only forwards avoids that warning by calling mongo.SessionFromContext.
+//
 // A key's messages keep their order only if each transaction changes a common document, such as the account.
 // Setting a field to the value that it has is no change.
 func (o *Outbox) Enqueue(ctx context.Context, msgs ...idemoutbox.Message) error {
 	wake := func() { idemoutbox.WakeStore(o) }
 	t := o.queue.events.transactionOf(ctx)
+	if t != nil && !t.isUsed() {
+		t.enqueues.Add()
+		defer t.markUnused()
+	}
 	switch err := o.queue.wrapError("enqueue", o.enqueue(ctx, t, msgs)); {
 	case err != nil:
 		if t != nil && !errors.Is(err, idemoutbox.ErrInvalid) {

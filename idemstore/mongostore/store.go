@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -28,6 +29,7 @@ type Store struct {
 	clock   *clusterClock
 
 	warnedUnused atomic.Bool
+	warnedLines  *sync.Map // of Enqueue
 }
 
 var _ idemstore.Store = (*Store)(nil)
@@ -61,7 +63,7 @@ func WithReruns(n int) Option { return func(s *Store) { s.reruns = n } }
 // New returns a store in db. The work of [Store.InTx] may write to any database of db's client. New sends no
 // request: call [Store.Migrate] before the first use. Keep the store, since it remembers the state of the cluster.
 func New(db *mongo.Database, opts ...Option) *Store {
-	s := &Store{claims: openCollection(db, "idem_claims")}
+	s := &Store{claims: openCollection(db, "idem_claims"), warnedLines: new(sync.Map)}
 	for _, opt := range opts {
 		opt(s)
 	}

@@ -32,12 +32,13 @@ type transaction struct {
 	keep       time.Duration
 	claimFirst any // the one around the transaction, or nil
 	session    *mongo.Session
+	enqueues   sqlcommon.Enqueues
 
 	workBegan, endedByWork, commitSent bool
 
 	mu          sync.Mutex // protects what follows, which the work's goroutines may use
 	phase       phase
-	used        bool  // the work has asked for the session
+	used        bool  // the work has asked for the session, other than through Enqueue
 	failure     error // keeps the run from committing
 	afterCommit []func()
 }
@@ -204,9 +205,21 @@ func (t *transaction) committed(ctx context.Context) {
 	for _, fn := range waiting {
 		fn()
 	}
-	if !used && !t.store.warnedUnused.Swap(true) {
+	if !used {
+		t.warnOfUnused(ctx)
+	}
+}
+
+// warnOfUnused is for committed work that has made no call of its own in the transaction.
+func (t *transaction) warnOfUnused(ctx context.Context) {
+	const hint = "pass the handler's context to v2 of the driver: c.Request.Context() under gin, c.Context() under Fiber v3, c.UserContext() under Fiber v2"
+	switch lines := t.enqueues.Lines(); {
+	case len(lines) > 0:
+		sqlcommon.WarnOfEnqueues(ctx, t.store.logger, t.store.warnedLines, lines, "mongostore",
+			hint+"; if the work only enqueues, call mongo.SessionFromContext(ctx) in it to silence this")
+	case !t.store.warnedUnused.Swap(true):
 		logging.Log(ctx, t.store.logger, slog.LevelWarn, "mongostore: work has succeeded without using its transaction; what it writes with another context is committed alone",
-			"hint", "pass the handler's context to the driver: c.Request.Context() under gin, c.Context() under Fiber v3, c.UserContext() under Fiber v2")
+			"hint", hint)
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/idem-go/idem/idemstore"
-	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 	"github.com/idem-go/idem/internal/ctxvalue"
 )
 
@@ -132,9 +131,8 @@ func (t *transaction) committed(ctx context.Context) {
 	waiting := t.markCommitted()
 	idemstore.Committed(ctx)
 	t.store.sweeper.Wrote(len(t.rows))
-	if !t.used && t.runner.ahead == nil && !t.runner.warnedUnused.Swap(true) {
-		sqlcommon.Warn(ctx, t.store.logger, "pgstore: work has succeeded without using its transaction; "+
-			"what it writes through the pool, and not through pgstore.DB, is committed alone", "InTx", t.runner.callSite)
+	if !t.isUsed() && t.runner.ahead == nil {
+		t.warnOfUnused(ctx)
 	}
 	for _, w := range t.finalWarnings() {
 		t.store.warnOnce(ctx, w.text, "caller", w.site.String())

@@ -108,7 +108,11 @@ func TestWarningsOfEventsThatMayBeLost(t *testing.T) {
 	}
 
 	_, err := underClaimFirst("around", func(ctx context.Context) ([]byte, error) {
-		_, err := a.runIn(ctx, "inside", enqueue)
+		_, err := a.runIn(ctx, "inside", func(ctx context.Context) ([]byte, error) {
+			_, err := a.pay(ctx)
+			require.NoError(t, err)
+			return enqueue(ctx)
+		})
 		return nil, err
 	})(t.Context())
 	require.NoError(t, err)

@@ -86,6 +86,9 @@ func (o *Outbox) Enqueue(ctx context.Context, tx pgx.Tx, msgs ...idemoutbox.Mess
 // Enqueuer returns the outbox for handlers, which enqueue in the transaction that their context
 // has on pool. Pass the pool of the store whose [Store.InTx] runs them. The outbox may have a pool
 // of its own for the relay, if both reach the same database.
+//
+// The store warns if work uses its transaction for nothing else, since it may be writing through the pool.
+// A handler that only forwards avoids that warning by passing [Tx] to [Outbox.Enqueue].
 func (o *Outbox) Enqueuer(pool *pgxpool.Pool) idemoutbox.Enqueuer {
 	return enqueuer{outbox: o, pool: pool}
 }
@@ -96,12 +99,16 @@ type enqueuer struct {
 }
 
 func (e enqueuer) Enqueue(ctx context.Context, msgs ...idemoutbox.Message) error {
-	tx, ok := Tx(ctx, e.pool)
-	if !ok || e.pool == nil { // for Tx, nil is any pool
+	t := transactionOn(ctx, e.pool)
+	if t == nil || e.pool == nil { // for transactionOn, nil is any pool
 		return fmt.Errorf("%w: outbox %q needs the context of work under pgstore's InTx, on the pool that was given to Enqueuer",
 			idemoutbox.ErrNoTransaction, e.outbox.Name())
 	}
-	return e.outbox.Enqueue(ctx, tx, msgs...)
+	if !t.isSavepoint && !t.isUsed() {
+		t.enqueues.Add()
+		defer t.markUnused()
+	}
+	return e.outbox.Enqueue(ctx, t.managed, msgs...)
 }
 
 // outboxPool implements sqloutbox.DB.

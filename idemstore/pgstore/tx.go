@@ -50,10 +50,11 @@ type transaction struct {
 	ctid        pgtype.TID // of the claim's last row
 	managed     *managedTx
 	setup       sqlcommon.SetupFault
+	enqueues    sqlcommon.Enqueues
 
 	*session    // its lock protects what follows
 	phase       phase
-	used        bool // the work has made a call
+	used        bool // the work has made a call, other than through an Enqueuer
 	afterCommit []func(context.Context)
 }
 
@@ -74,6 +75,18 @@ func (t *transaction) reached(p phase) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.phase >= p
+}
+
+func (t *transaction) isUsed() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.used
+}
+
+func (t *transaction) markUnused() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.used = false
 }
 
 // claims reports whether there is a claim. Work without an ID has none.

@@ -2,9 +2,6 @@ package pgstore
 
 import (
 	"context"
-	"fmt"
-	"runtime"
-	"strings"
 
 	"github.com/idem-go/idem/idemstore/internal/sqlcommon"
 )
@@ -25,6 +22,8 @@ const (
 		"defer its Rollback"
 	warnUnderClaimFirst = "pgstore: work under a ClaimFirst writes or enqueues in the transaction around it, " +
 		"which is lost if that fails, since the retry skips the work; write and enqueue after Once has returned"
+	warnOutside = "pgstore: work writes outside its transaction, so that write is committed alone, and again on each retry; " +
+		"send it through pgstore.DB, or through a pool without the tracer if it is deliberate"
 )
 
 // warnOnce logs a warning once for each call site, which is the value of the attribute key.
@@ -34,22 +33,14 @@ func (s *Store) warnOnce(ctx context.Context, msg, key, site string) {
 	}
 }
 
-// callSite is a stack that is deep enough to reach the program's own code.
-type callSite [16]uintptr
-
-func callers() (site callSite) {
-	runtime.Callers(2, site[:])
-	return site
-}
-
-// String returns the file and line of the innermost call that is neither idemstore's nor pgx's.
-func (c callSite) String() string {
-	frames := runtime.CallersFrames(c[:])
-	for {
-		frame, more := frames.Next()
-		ours := strings.HasPrefix(frame.Function, "github.com/idem-go/idem/idemstore") && !strings.HasSuffix(frame.File, "_test.go")
-		if !more || !ours && !strings.HasPrefix(frame.Function, "github.com/jackc/pgx") {
-			return fmt.Sprintf("%s:%d", frame.File, frame.Line)
-		}
+// warnOfUnused is for committed work that has sent no statement of its own through its transaction.
+func (t *transaction) warnOfUnused(ctx context.Context) {
+	switch lines := t.enqueues.Lines(); {
+	case len(lines) > 0:
+		sqlcommon.WarnOfEnqueues(ctx, t.store.logger, t.store.warnedSites, lines, "pgstore",
+			"write through pgstore.DB; if the work only enqueues, pass pgstore.Tx to Outbox.Enqueue to silence this")
+	case !t.runner.warnedUnused.Swap(true):
+		sqlcommon.Warn(ctx, t.store.logger, "pgstore: work has succeeded without using its transaction; "+
+			"what it writes through the pool, and not through pgstore.DB, is committed alone", "InTx", t.runner.callSite)
 	}
 }

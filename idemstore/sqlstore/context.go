@@ -73,16 +73,17 @@ type scopeKey struct{}
 
 // txScope is what the context of one run of the work knows of its transaction.
 type txScope struct {
-	store   *Store
-	runner  *inTx
-	tx      Tx
-	claim   idemstore.Claim
-	rows    []idemstore.ID   // the keys of the claim's rows
-	batch   *sqlcommon.Batch // nil, or the claims of a batch's messages
-	outer   *txScope         // what the context of Run belonged to
-	workCtx context.Context  // ends when the work returns
-	used    atomic.Bool      // the work has asked for tx
-	setup   sqlcommon.SetupFault
+	store    *Store
+	runner   *inTx
+	tx       Tx
+	claim    idemstore.Claim
+	rows     []idemstore.ID   // the keys of the claim's rows
+	batch    *sqlcommon.Batch // nil, or the claims of a batch's messages
+	outer    *txScope         // what the context of Run belonged to
+	workCtx  context.Context  // ends when the work returns
+	used     atomic.Bool      // the work has asked for tx
+	setup    sqlcommon.SetupFault
+	enqueues sqlcommon.Enqueues
 
 	mu              sync.Mutex // protects what follows
 	returned        bool       // the work has returned
@@ -137,6 +138,11 @@ func (s *Store) isInside(ctx context.Context) bool {
 // use returns the transaction for a statement of the work.
 func (s *txScope) use() Tx {
 	s.used.Store(true)
+	return s.guarded()
+}
+
+// guarded returns the transaction, which on SQLite refuses statements after a rollback.
+func (s *txScope) guarded() Tx {
 	if tx, ok := s.tx.(*sql.Tx); ok && s.store.dialect.guardStatements {
 		return guardedTx{Tx: tx}
 	}

@@ -161,11 +161,21 @@ func (r *inTx) run(ctx context.Context, a *attempt) (*idemstore.Record, error) {
 	idemstore.Committed(ctx)
 	r.sweeper.Wrote(len(a.rows))
 	if r.callSite != "" && !a.scope.used.Load() {
-		r.warnOnce(ctx, r.callSite, "sqlstore: work has succeeded without using its transaction; "+
-			"what it writes through the pool, and not through sqlstore.DB, is committed alone")
+		r.warnOfUnused(ctx, a.scope)
 	}
 	for _, hook := range hooks {
 		hook(context.WithoutCancel(ctx))
 	}
 	return nil, nil
+}
+
+// warnOfUnused is for committed work that has never asked for its transaction.
+func (r *inTx) warnOfUnused(ctx context.Context, scope *txScope) {
+	if lines := scope.enqueues.Lines(); len(lines) > 0 {
+		sqlcommon.WarnOfEnqueues(ctx, r.logger, &r.warnedSites, lines, "sqlstore",
+			"write through sqlstore.DB, or with GORM through idemgorm and WithContext; if the work only enqueues, pass sqlstore.DB to Outbox.Enqueue to silence this")
+		return
+	}
+	r.warnOnce(ctx, r.callSite, "sqlstore: work has succeeded without using its transaction; "+
+		"what it writes through the pool, and not through sqlstore.DB, is committed alone")
 }

@@ -156,6 +156,9 @@ func (o *Outbox) write(ctx context.Context, tx Tx, msgs []idemoutbox.Message) er
 // has on db. Pass the pool of the store whose [Store.InSQLTx] or [Store.InTx] runs them; under
 // InTx the transaction may be that of GORM or any other library. The outbox may have a pool of its
 // own for the relay, if both reach the same database.
+//
+// Under InSQLTx, the store warns if work uses its transaction for nothing else, since it may be writing through
+// the pool. A handler that only forwards avoids that warning by passing [DB] to [Outbox.Enqueue].
 func (o *Outbox) Enqueuer(db *sql.DB) idemoutbox.Enqueuer {
 	return enqueuer{outbox: o, db: db}
 }
@@ -172,5 +175,8 @@ func (e enqueuer) Enqueue(ctx context.Context, msgs ...idemoutbox.Message) error
 			"elsewhere pass your transaction to Outbox.Enqueue",
 			idemoutbox.ErrNoTransaction, e.outbox.Name())
 	}
-	return e.outbox.enqueue(ctx, scope, scope.use(), msgs)
+	if !scope.used.Load() {
+		scope.enqueues.Add()
+	}
+	return e.outbox.enqueue(ctx, scope, scope.guarded(), msgs)
 }

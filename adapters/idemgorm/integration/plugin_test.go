@@ -393,3 +393,16 @@ func TestADeadlockThatAHelperRetriesUsesNoAttempt(t *testing.T) {
 	require.ErrorContains(t, err, "Deadlock")
 	require.True(t, idem.IsTransient(err))
 }
+
+func TestEnqueueHidesNoWriteWithoutTheContext(t *testing.T) {
+	t.Parallel()
+	s := onPostgres.newService(t, gorm.Config{})
+	require.NoError(t, s.do(t.Context(), nil, "right", func(ctx context.Context) error {
+		return errors.Join(s.orm.WithContext(ctx).Create(&entry{Msg: "right"}).Error, s.enqueue(ctx, "right"))
+	}))
+	require.Empty(t, s.log.Lines("its transaction"))
+	require.NoError(t, s.do(t.Context(), nil, "wrong", func(ctx context.Context) error {
+		return errors.Join(s.orm.Create(&entry{Msg: "wrong"}).Error, s.enqueue(ctx, "wrong"))
+	}))
+	require.Len(t, s.log.Lines("WARN", "only to enqueue", "WithContext", "service_test.go:"), 1)
+}

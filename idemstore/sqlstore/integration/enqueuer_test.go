@@ -14,6 +14,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	. "github.com/idem-go/idem/idemstore/sqlstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
 func TestEnqueuer(t *testing.T) {
@@ -45,6 +46,32 @@ func TestEnqueuer(t *testing.T) {
 		stats, err := outbox.Stats(t.Context())
 		require.NoError(t, err)
 		assert.EqualValues(t, 1, stats.Backlog)
+	})
+}
+
+func TestEnqueueHidesNoWriteThroughThePool(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, d database) {
+		var log testkit.Log
+		a := newApp(t, d)
+		store, outbox := New(a.db, d.dialect, WithLogger(log.Logger())), migratedOutbox(t, a.db, d.dialect)
+		handle := func(runner idemstore.Runner, work func(context.Context) error) {
+			_, err := idemstore.Do(t.Context(), runner, "billing", idem.ID(testkit.Name()), work)
+			require.NoError(t, err)
+		}
+		event := idemoutbox.Message{Topic: "billed"}
+		enqueue := func(ctx context.Context) error { return outbox.Enqueuer(a.db).Enqueue(ctx, event) }
+		handle(store.InTx(plain(a.db)), enqueue)
+		handle(store.InSQLTx(nil), func(ctx context.Context) error { return outbox.Enqueue(ctx, DB(ctx, a.db), event) })
+		handle(store.InSQLTx(nil), func(ctx context.Context) error {
+			return errors.Join(enqueue(ctx), execScript(ctx, DB(ctx, a.db), "INSERT INTO payments VALUES ('x')"))
+		})
+		require.Empty(t, log.String())
+		for range 2 {
+			handle(store.InSQLTx(nil), enqueue)
+			assert.Len(t, log.Lines("WARN", "only to enqueue", "enqueuer_test.go:"), 1)
+		}
+		assert.Len(t, log.Lines(), 1)
 	})
 }
 
