@@ -5,11 +5,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"log/slog"
+	"slices"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/internal/ctxvalue"
 	"github.com/idem-go/idem/internal/outcome"
 )
 
@@ -28,7 +31,8 @@ func NewDelivery[M any](id string, msg M) *idem.AutoAck[M] {
 // TestHandler checks that a handler for [idemstore.Inbox] writes only in its transaction. It
 // delivers d three times: the first commit fails, the redelivery succeeds, and the third is a
 // duplicate. A write outside the transaction survives the failed commit, and so changes the
-// count. TestHandler also reports a handler that acks before the commit.
+// count. TestHandler also reports a handler that acks before the commit. If the pool has pgstore's
+// Tracer, it names the line of each write outside the transaction, even if the count misses that write.
 //
 // The runner is a [DB], or InTx of pgstore or sqlstore on a migrated test database. Pass the
 // handler itself, not the result of Inbox, and a message that has an id and succeeds. The function
@@ -50,8 +54,11 @@ func TestHandler[D idem.Delivery](t testing.TB, runner idemstore.Runner, handle 
 	}
 	consumer := "idemtest-" + rand.Text()
 	handleOne := func(ctx context.Context, d D) error { return failureOf(handle(ctx, d)) }
+	var outside outsideWrites
+	defer outside.report(t)
+	traced := context.WithValue(t.Context(), ctxvalue.OutsideWriteKey{}, outside.add)
 	deliver := func(runner idemstore.Runner) error {
-		ctx, cancel := context.WithTimeout(t.Context(), handlerTimeout)
+		ctx, cancel := context.WithTimeout(traced, handlerTimeout)
 		defer cancel()
 		quiet := idemstore.WithInboxLogger(slog.New(slog.DiscardHandler))
 		return idemstore.Inbox(runner, consumer, handleOne, idemstore.WithInboxWindow(time.Hour), quiet)(ctx, d)
@@ -87,6 +94,30 @@ func TestHandler[D idem.Delivery](t testing.TB, runner idemstore.Runner, handle 
 	}
 	if more := count() - before - handled; more != 0 {
 		t.Errorf("the duplicate changed the count by %d; want 0", more)
+	}
+}
+
+// outsideWrites has the lines that pgstore's tracer has found.
+type outsideWrites struct {
+	mu    sync.Mutex
+	lines []string
+}
+
+func (w *outsideWrites) add(line string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !slices.Contains(w.lines, line) {
+		w.lines = append(w.lines, line)
+	}
+}
+
+func (w *outsideWrites) report(t testing.TB) {
+	t.Helper()
+	w.mu.Lock()
+	lines := w.lines
+	w.mu.Unlock()
+	for _, line := range lines {
+		t.Errorf("the handler writes outside its transaction at %s", line)
 	}
 }
 

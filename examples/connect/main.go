@@ -44,7 +44,12 @@ func main() {
 }
 
 func run(ctx context.Context, addr string) error {
-	pool, err := pgxpool.New(ctx, postgresDSN)
+	poolConfig, err := pgxpool.ParseConfig(postgresDSN)
+	if err != nil {
+		return err
+	}
+	poolConfig.ConnConfig.Tracer = pgstore.Tracer() // warns of writes outside the handler's transaction
+	pool, err := pgxpool.NewWithConfig(ctx, poolConfig)
 	if err != nil {
 		return err
 	}

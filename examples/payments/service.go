@@ -60,7 +60,12 @@ func open(ctx context.Context, database string, atProvider bool) (*service, erro
 }
 
 func (s *service) openPostgres(ctx context.Context, url string) (idemstore.Store, idemstore.Runner, error) {
-	pool, err := pgxpool.New(ctx, url)
+	poolConfig, err := pgxpool.ParseConfig(url)
+	if err != nil {
+		return nil, nil, err
+	}
+	poolConfig.ConnConfig.Tracer = pgstore.Tracer() // warns of writes outside the handler's transaction
+	pool, err := pgxpool.NewWithConfig(ctx, poolConfig)
 	if err != nil {
 		return nil, nil, err
 	}

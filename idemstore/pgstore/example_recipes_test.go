@@ -152,17 +152,3 @@ type DBTX interface {
 	Query(context.Context, string, ...any) (pgx.Rows, error)
 	QueryRow(context.Context, string, ...any) pgx.Row
 }
-
-type contextDB struct{ pool *pgxpool.Pool }
-
-func (c contextDB) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	return pgstore.DB(ctx, c.pool).Exec(ctx, sql, args...)
-}
-
-func (c contextDB) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	return pgstore.DB(ctx, c.pool).Query(ctx, sql, args...)
-}
-
-func (c contextDB) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	return pgstore.DB(ctx, c.pool).QueryRow(ctx, sql, args...)
-}

@@ -29,16 +29,18 @@ import (
 // shop is a schema with the tables of the recipes.
 type shop struct {
 	*pgstore.Store
-	t           *testing.T
+	t           testing.TB
 	schema, dsn string
 	pool        *pgxpool.Pool
 	log         testkit.Log
 }
 
-func newShop(t *testing.T) *shop {
+// newShop has the tracer on its pool, unless change replaces it.
+func newShop(t testing.TB, change ...func(*pgxpool.Config)) *shop {
 	s := &shop{t: t}
 	s.schema, s.dsn = testkit.PostgresSchema(t)
-	s.pool = pgtest.Pool(t, s.dsn, pgtest.Param("synchronous_commit", "off"))
+	defaults := []func(*pgxpool.Config){pgtest.Param("synchronous_commit", "off"), tracedBy(pgstore.Tracer())}
+	s.pool = pgtest.Pool(t, s.dsn, append(defaults, change...)...)
 	s.Store = pgstore.New(s.pool, pgstore.WithSchema(s.schema), pgstore.WithLogger(s.log.Logger()))
 	_, err := s.pool.Exec(t.Context(), pgstore.Schema+pgstore.OutboxSchema+`CREATE TABLE bills (tenant text);
 		CREATE TABLE payments (id text UNIQUE, status text, receipt text);
@@ -251,7 +253,7 @@ func TestEachTenantGetsItsOwnRowsAndEvents(t *testing.T) {
 func TestConcurrentDebitsAreAllCounted(t *testing.T) {
 	s := newShop(t)
 	runner, orders := s.InTx(pgx.TxOptions{}), testkit.ByTier(60, 300, 300)
-	handle := func(ctx context.Context, d *Delivery) error { return debit(ctx, contextDB{s.pool}, d.Order) }
+	handle := func(ctx context.Context, d *Delivery) error { return debit(ctx, pgstore.ContextDB(s.pool), d.Order) }
 	consume(t, &idem.Receiver[*Delivery]{Handle: idemstore.Inbox(runner, "billing", handle), MaxAttempts: 1}, 64, orders, func(n int) Order {
 		return Order{Number: fmt.Sprint(n), Account: fmt.Sprint(n / 30), Cents: 1}
 	})

@@ -56,3 +56,51 @@ func TestStepsUnderDoEachRunOnce(t *testing.T) {
 	}
 	assert.Equal(t, 507, s.refunded())
 }
+
+var errRefused = errors.New("the operation is refused")
+
+// manager is a service's own transaction manager. It has no savepoints: an inner call joins the outer one.
+type manager struct{ pgstore.DBTX }
+
+type managerKey struct{}
+
+func (m manager) do(ctx context.Context, fn func(context.Context) error) error {
+	if ctx.Value(managerKey{}) != nil {
+		return fn(ctx)
+	}
+	return pgx.BeginFunc(ctx, m.DBTX, func(tx pgx.Tx) error { return fn(context.WithValue(ctx, managerKey{}, tx)) })
+}
+
+func (m manager) refund(ctx context.Context, cents int) error {
+	db, _ := ctx.Value(managerKey{}).(pgstore.DBTX)
+	return errOf(cmp.Or(db, m.DBTX).Exec(ctx, insertRefund, cents))
+}
+
+func TestATransactionManagerOnContextDB(t *testing.T) {
+	s := newShop(t)
+	m := manager{pgstore.ContextDB(s.pool)}
+	handle := func(ctx context.Context, _ *Delivery) error {
+		pay := func(ctx context.Context) error { return m.refund(ctx, 500) }
+		assert.ErrorIs(t, m.do(ctx, func(ctx context.Context) error { return cmp.Or(m.do(ctx, pay), errRefused) }), errRefused)
+		return errors.Join(m.do(ctx, pay), m.refund(ctx, 1))
+	}
+	require.NoError(t, handle(t.Context(), nil))
+	assert.Equal(t, 501, s.refunded(), "on the pool")
+	idemtest.TestHandler(t, s.InTx(pgx.TxOptions{}), handle, deliver(Order{Number: "1"}), s.refunded)
+	assert.Equal(t, 1002, s.refunded(), "in the inbox")
+	assert.Empty(t, s.log.String())
+}
+
+func TestEachCallOfContextDBIsInTheTransaction(t *testing.T) {
+	s := newShop(t)
+	db := pgstore.ContextDB(s.pool)
+	idemtest.TestHandler(t, s.InTx(pgx.TxOptions{}), func(ctx context.Context, _ *Delivery) error {
+		var batch pgx.Batch
+		batch.Queue(insertRefund, 1)
+		rows, err := db.Query(ctx, insertRefund, 10)
+		rows.Close()
+		return errors.Join(err, db.SendBatch(ctx, &batch).Close(), db.QueryRow(ctx, insertRefund+" RETURNING 1", 100).Scan(nil),
+			errOf(db.CopyFrom(ctx, pgx.Identifier{"refunds"}, []string{"cents"}, pgx.CopyFromRows([][]any{{1000}}))))
+	}, deliver(Order{Number: "1"}), s.refunded)
+	assert.Equal(t, 1111, s.refunded())
+}

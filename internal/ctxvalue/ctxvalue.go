@@ -33,3 +33,7 @@ type ClaimFirstKey struct{}
 // DriverSessionKey has a value in work whose transaction a database's driver finds by a key of its own, and so
 // not through FallbackKey. mongostore sets it, and idemgin then refuses a *gin.Context that would hide that key.
 type DriverSessionKey struct{}
+
+// OutsideWriteKey has a func(line string) under idemtest.TestHandler. pgstore's tracer calls it, from any goroutine,
+// with the file and line of each write outside the transaction.
+type OutsideWriteKey struct{}

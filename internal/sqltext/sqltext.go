@@ -21,3 +21,22 @@ func IsRead(sql string) bool {
 	verb := Verb(sql)
 	return verb == "SELECT" || verb == "WITH" && !writingWords.MatchString(sql)
 }
+
+// postgresText matches PostgreSQL's comments, strings and quoted names, though not nested ones.
+var postgresText = regexp.MustCompile(`(?s)--[^\n]*|/\*.*?\*/|\b[eE]'(?:\\.|''|[^'\\])*'|'[^']*'|"[^"]*"|\$(?:[A-Za-z_]\w*)?\$.*?\$(?:[A-Za-z_]\w*)?\$`)
+
+// IsPostgresWrite reports whether any statement in sql changes rows or calls a procedure. A statement such as SET
+// is neither a read nor a write.
+func IsPostgresWrite(sql string) bool {
+	for statement := range strings.SplitSeq(postgresText.ReplaceAllLiteralString(sql, " "), ";") {
+		switch Verb(statement) {
+		case "INSERT", "UPDATE", "DELETE", "MERGE", "CALL", "TRUNCATE":
+			return true
+		case "WITH":
+			if writingWords.MatchString(statement) {
+				return true
+			}
+		}
+	}
+	return false
+}

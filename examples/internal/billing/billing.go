@@ -43,7 +43,12 @@ type service struct {
 
 // Serve runs consume, which is the client's loop, and the outbox's relay, until ctx ends.
 func Serve(ctx context.Context, databaseURL string, publisher idemoutbox.Publisher, consume func(context.Context, Handler) error) error {
-	pool, err := pgxpool.New(ctx, databaseURL)
+	poolConfig, err := pgxpool.ParseConfig(databaseURL)
+	if err != nil {
+		return err
+	}
+	poolConfig.ConnConfig.Tracer = pgstore.Tracer() // warns of writes outside the handler's transaction
+	pool, err := pgxpool.NewWithConfig(ctx, poolConfig)
 	if err != nil {
 		return err
 	}
