@@ -69,19 +69,28 @@ type side struct {
 }
 
 func newSide(b *testing.B, middleware fiber.Handler) *side {
-	s, app := new(side), fiber.New()
-	app.Post("/payments", middleware, func(c fiber.Ctx) error {
-		s.calls++
-		return c.Status(http.StatusCreated).SendString(`{"id":1,"account":"a1","cents":500}`)
-	})
-	s.handler = app.Handler()
+	s := new(side)
+	s.handler = newApp(middleware, func() { s.calls++ }).Handler()
 	s.ctx.Init(new(fasthttp.Request), nil, nil)
-	s.ctx.Request.Header.SetMethod(http.MethodPost)
-	s.ctx.Request.Header.SetContentType(fiber.MIMEApplicationJSON)
-	s.ctx.Request.SetRequestURI("/payments")
-	s.ctx.Request.SetBodyString(`{"account":"a1","cents":500}`)
+	setPayment(&s.ctx.Request, "")
 	s.post(b, uuid(0))
 	return s
+}
+
+func newApp(middleware fiber.Handler, pay func()) *fiber.App {
+	app := fiber.New()
+	app.Post("/payments", middleware, func(c fiber.Ctx) error {
+		pay()
+		return c.Status(http.StatusCreated).SendString(`{"id":1,"account":"a1","cents":500}`)
+	})
+	return app
+}
+
+func setPayment(r *fasthttp.Request, origin string) {
+	r.Header.SetMethod(http.MethodPost)
+	r.Header.SetContentType(fiber.MIMEApplicationJSON)
+	r.SetRequestURI(origin + "/payments")
+	r.SetBodyString(`{"account":"a1","cents":500}`)
 }
 
 func (s *side) post(b *testing.B, key string) {
