@@ -48,7 +48,7 @@ func (e *Endpoint) ID(scope, key string) idemstore.ID {
 
 // Handler returns a handler that runs next once for each key, and replays its response
 // to duplicates. Requests that change nothing (GET, HEAD, OPTIONS and
-// TRACE) go straight to next.
+// TRACE) go straight to next. The method QUERY needs a key like POST, so route it past the endpoint.
 //
 // The response of next is held in memory until it is known whether its work is committed.
 func (e *Endpoint) Handler(next http.Handler) http.Handler {

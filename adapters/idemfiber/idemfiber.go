@@ -1,5 +1,6 @@
 // Package idemfiber runs handlers of Fiber v2 and v3 once for each Idempotency-Key, with an
 // [idemhttp.Endpoint]. Use it in place of adaptor.HTTPMiddleware, which runs the handler after the commit.
+// The betas of v3 aren't supported.
 //
 // # The handler's context
 //
@@ -33,6 +34,10 @@
 //
 // Under KeepFailed, write the status of a failure and return nil. A returned error isn't stored, so its key
 // ends as "interrupted".
+//
+// # Proxies
+//
+// On fasthttp 1.51, Fiber's proxy can send one POST five times. Give its client MaxIdemponentCallAttempts: 1.
 package idemfiber
 
 import (
@@ -56,8 +61,8 @@ type Ctx interface {
 }
 
 // Middleware runs the rest of the chain once for each key, and replays its response to duplicates. C is
-// fiber.Ctx in v3, and *fiber.Ctx in v2. Register it last: what other middleware does inside it counts as
-// the handler's, so its headers are replayed, and the logger hides the handler's error.
+// fiber.Ctx in v3, and *fiber.Ctx in v2. Register it directly before the handler: what other middleware does
+// inside it counts as the handler's, so its headers are replayed, and the logger hides the handler's error.
 //
 // If the chain returns nil, its status decides: 2xx and 3xx commit, and others roll back. An error or a
 // panic rolls back, and goes on to the middleware further out and to the ErrorHandler. The client then

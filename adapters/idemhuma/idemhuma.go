@@ -20,6 +20,9 @@ import (
 // and goes on to the router's recovery, which must send a status of failure. Huma itself panics if it
 // can't encode a response.
 //
+// A replay skips Huma's resolvers, and so their checks of the caller. With autopatch, a retried PATCH gets 304
+// or 422.
+//
 // The endpoint reads the body before Huma does. So Policy.MaxBody applies beside the operation's
 // MaxBodyBytes, and a body that outlasts BodyReadTimeout gets 400 "body-unreadable". On Fiber v2 with
 // StreamRequestBody, multipart forms need DisablePreParseMultipartForm. Middleware that shortens the body

@@ -9,7 +9,7 @@
 //
 // The work's context carries the driver's session, so each call with that context is in the transaction. A call
 // with another context or session commits alone. That includes the contexts of gin, Fiber and fasthttp
-// themselves, in which the driver can't find the session.
+// themselves, in which the driver can't find the session, and each call through v1 of the driver.
 //
 //   - A write's error ends the transaction, so use an upsert where a key may exist.
 //   - Goroutines can't share the session, and the work must not end it or its transaction.
@@ -30,9 +30,10 @@
 //   - idem_claims may be sharded by its hashed _id. The server refuses to shard idem_outbox.
 //   - Drain the outbox before you copy it to another cluster. Events are numbered by the cluster's clock, and
 //     the other's may be behind.
+//   - The relay's retries go strictly in turn, so beside thousands of failing events each retry is late.
 //   - Give the relay a client that isn't traced, since even an idle relay sends several queries a second.
 //   - The tests run on MongoDB 8.0. On 7.0 the relay reads ahead, and failovers and shards are untried. So are
-//     Atlas, DocumentDB, Cosmos DB and v1 of the driver.
+//     Atlas, DocumentDB and Cosmos DB.
 //
 // # A dead process
 //
@@ -40,6 +41,7 @@
 // listed too, so choose by the field client, and pass each lsid to the command killSessions.
 //
 //	db.getSiblingDB("admin").aggregate([{$currentOp: {}}, {$match: {active: false, transaction: {$exists: true}}}])
+//	db.adminCommand({killSessions: [lsid]})
 //
 // # Stored format
 //
