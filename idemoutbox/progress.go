@@ -64,7 +64,7 @@ const (
 const (
 	fullPoolHint = "if handlers fill the connection pool, give the outbox its own; " +
 		"a pooler such as PgBouncer has one pool for each user and database, so give the outbox its own user there; on SQLite, share one connection"
-	freePoolHint    = "the database may be slow; behind a pooler such as PgBouncer, the outbox needs its own user; on SQLite, share one connection"
+	freePoolHint    = "the database may be slow, or one of its hosts down; behind a pooler such as PgBouncer, the outbox needs its own user; on SQLite, share one connection"
 	unknownPoolHint = "the database may be down or slow; if handlers fill the connection pool, give the outbox its own"
 )
 
