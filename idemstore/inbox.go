@@ -39,8 +39,8 @@ func MessageID(consumer string, id idem.Identity) ID {
 // Don't call Ack in handle: if the commit then fails, the message is lost. With sqlstore, a
 // handler that outlasts its context is rolled back, whatever it returns.
 //
-// The store warns of a handler that never uses its transaction. A call of Enqueue is such a use, so
-// there is no warning for a handler that enqueues an event and writes through the pool.
+// The store warns of a handler that never uses its transaction, or uses it only through an Enqueuer.
+// pgstore's Tracer also finds a write through the pool beside others in the transaction.
 //
 // A duplicate doesn't run, and is reported as skipped; [WithInboxFingerprint] tells it from another
 // message with that id. A message without an id runs each time, and the first one is logged.

@@ -56,7 +56,8 @@ func TestAnInvocationLeavesNoEventUnpublished(t *testing.T) {
 		if d.Msg().MessageId == "declined" {
 			return errors.New("declined")
 		}
-		return outbox.Enqueuer(pool).Enqueue(ctx, idemoutbox.Message{ID: d.Msg().MessageId, Topic: "bills"})
+		tx, _ := pgstore.Tx(ctx, pool)
+		return outbox.Enqueue(ctx, tx, idemoutbox.Message{ID: d.Msg().MessageId, Topic: "bills"})
 	}
 	receiver := &idemlambda.Receiver{Handle: idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", bill), Logger: quiet}
 	invoke := withRelay(idemlambda.SQS(receiver, 1), relay)

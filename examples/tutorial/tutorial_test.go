@@ -26,9 +26,11 @@ func TestOutputIsAsInTheTutorial(t *testing.T) {
 			want, _, _ := strings.Cut(rest, "```")
 
 			cmd := exec.CommandContext(t.Context(), "go", "run", "./"+step)
-			cmd.Stderr = t.Output()
+			var log strings.Builder
+			cmd.Stderr = &log
 			output, err := cmd.Output()
-			require.NoError(t, err)
+			require.NoError(t, err, log.String())
+			require.NotContains(t, log.String(), "its transaction", "no warning of a write outside")
 			require.Equal(t, want, string(output))
 		})
 	}

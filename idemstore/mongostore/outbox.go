@@ -82,7 +82,7 @@ func (o *Outbox) Enqueue(ctx context.Context, msgs ...idemoutbox.Message) error 
 	t := o.queue.events.transactionOf(ctx)
 	if t != nil && !t.isUsed() {
 		t.enqueues.Add()
-		defer t.markUnused()
+		defer t.markUnused() // this use doesn't show that the work's own writes find the transaction
 	}
 	switch err := o.queue.wrapError("enqueue", o.enqueue(ctx, t, msgs)); {
 	case err != nil:

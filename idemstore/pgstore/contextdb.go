@@ -15,7 +15,7 @@ import (
 //     cache, to the [Outbox] or to [AfterCommit].
 //   - The write of a goroutine that outlives the handler can be refused while the message succeeds. If the
 //     goroutine keeps gin's c, it can join the transaction of the next request.
-//   - A write under an inner idemstore.ClaimFirst is lost if the transaction is retried.
+//   - A write under an inner idemstore.ClaimFirst or guard is lost if the transaction is retried.
 //
 // Leave the pool of a read replica as it is.
 func ContextDB(pool *pgxpool.Pool) DBTX { return contextDB{pool} }

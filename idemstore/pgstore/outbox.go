@@ -106,7 +106,7 @@ func (e enqueuer) Enqueue(ctx context.Context, msgs ...idemoutbox.Message) error
 	}
 	if !t.isSavepoint && !t.isUsed() {
 		t.enqueues.Add()
-		defer t.markUnused()
+		defer t.markUnused() // this use doesn't show that the work's own writes find the transaction
 	}
 	return e.outbox.Enqueue(ctx, t.managed, msgs...)
 }

@@ -18,10 +18,11 @@ import (
 //
 // A write is an INSERT, UPDATE, DELETE, MERGE, CALL or TRUNCATE, a WITH that has one, or a CopyFrom. The tracer leaves
 // out statements on idem's own tables, and work under an inner [idemstore.ClaimFirst]. For a write that must outlast
-// a rollback, use a pool without the tracer.
+// a rollback, use a pool without the tracer. A write under an inner guard is one, since the retry skips it.
 //
-// It misses a write with another context, a function in a SELECT, a statement that is called by its prepared name,
-// a goroutine after the work has returned, and consumers that use [Store.First].
+// It misses a write with another context, a function in a SELECT, a DO block, a statement that is called by its
+// prepared name, a goroutine after the work has returned, and consumers that use [Store.First]. Writes that share
+// a helper of the program get one warning, with the helper's line.
 func Tracer() pgx.QueryTracer { return tracer{} }
 
 // tracer judges each statement when it starts. A write that waits for its own handler's lock never ends.
@@ -62,6 +63,8 @@ func (tracer) TraceCopyFromEnd(context.Context, *pgx.Conn, pgx.TraceCopyFromEndD
 // bypassed returns the innermost transaction of ctx whose work is running, unless conn is that of any such
 // transaction. Under an inner ClaimFirst it returns nil, since that work is meant to outlast a rollback.
 func bypassed(ctx context.Context, conn *pgx.Conn) (running *transaction) {
+	// The context of Fiber 3.0 panics once its request is over. It has no running work, and its statement must go ahead.
+	defer func() { _ = recover() }()
 	for t := innermost(ctx); t != nil; t = t.outer {
 		switch {
 		case t.reached(phaseEnding):

@@ -161,7 +161,9 @@ func testRightCode(t *testing.T, s *shop) {
 		"a ClaimFirst": func(ctx context.Context) error {
 			return do(ctx, &idemstore.ClaimFirst{Store: storetest.Patient(s.Store)}, onPool)
 		},
-		"a guard":      func(ctx context.Context) error { return errOf(idem.Do(ctx, guard, idem.ID("m"), inTx)) },
+		"a guard's claims": func(ctx context.Context) error {
+			return errOf(idem.Do(ctx, guard, idem.ID("m"), func(context.Context) error { return nil }))
+		},
 		"a nested run": func(ctx context.Context) error { return do(ctx, s.InTx(pgx.TxOptions{}), inTx) },
 		"a run on another pool": func(ctx context.Context) error {
 			return do(ctx, other.InTx(pgx.TxOptions{}), func(ctx context.Context) error {
@@ -178,6 +180,17 @@ func testRightCode(t *testing.T, s *shop) {
 	}
 	require.NoError(t, errors.Join(onPool(t.Context()), other.bill(other.pool)(late)))
 	assert.Empty(t, s.log.String(), "outside of running work")
+}
+
+// releasedContext is like that of Fiber 3.0 after its request.
+type releasedContext struct{ context.Context }
+
+func (releasedContext) Value(any) any { panic("released") }
+
+func TestTheTracerFailsNoWriteWithAReleasedContext(t *testing.T) {
+	assert.NotPanics(t, func() {
+		pgstore.Tracer().TraceQueryStart(releasedContext{}, nil, pgx.TraceQueryStartData{SQL: insertRefund})
+	})
 }
 
 // traceRightStatements calls use with functions that trace a write in the transaction, and one outside any handler.

@@ -23,7 +23,7 @@ const (
 	warnUnderClaimFirst = "pgstore: work under a ClaimFirst writes or enqueues in the transaction around it, " +
 		"which is lost if that fails, since the retry skips the work; write and enqueue after Once has returned"
 	warnOutside = "pgstore: work writes outside its transaction, so that write is committed alone, and again on each retry; " +
-		"send it through pgstore.DB, or through a pool without the tracer if it is deliberate"
+		"send it through pgstore.DB or ContextDB; if it must outlast a rollback, as under a guard, use a pool without the tracer"
 )
 
 // warnOnce logs a warning once for each call site, which is the value of the attribute key.
@@ -38,9 +38,10 @@ func (t *transaction) warnOfUnused(ctx context.Context) {
 	switch lines := t.enqueues.Lines(); {
 	case len(lines) > 0:
 		sqlcommon.WarnOfEnqueues(ctx, t.store.logger, t.store.warnedSites, lines, "pgstore",
-			"write through pgstore.DB; if the work only enqueues, pass pgstore.Tx to Outbox.Enqueue to silence this")
+			"write through pgstore.DB or ContextDB; if the work only enqueues, pass the result of pgstore.Tx to Outbox.Enqueue to silence this")
 	case !t.runner.warnedUnused.Swap(true):
 		sqlcommon.Warn(ctx, t.store.logger, "pgstore: work has succeeded without using its transaction; "+
-			"what it writes through the pool, and not through pgstore.DB, is committed alone", "InTx", t.runner.callSite)
+			"what it writes through the pool, and not through pgstore.DB, is committed alone", "InTx", t.runner.callSite,
+			"hint", "this is fine if the work had nothing to write; pgstore.Tracer names the lines that write outside")
 	}
 }

@@ -28,7 +28,10 @@ var postgresText = regexp.MustCompile(`(?s)--[^\n]*|/\*.*?\*/|\b[eE]'(?:\\.|''|[
 // IsPostgresWrite reports whether any statement in sql changes rows or calls a procedure. A statement such as SET
 // is neither a read nor a write.
 func IsPostgresWrite(sql string) bool {
-	for statement := range strings.SplitSeq(postgresText.ReplaceAllLiteralString(sql, " "), ";") {
+	if Verb(sql) == "WITH" || strings.Contains(strings.TrimRight(sql, "; \t\r\n"), ";") { // or else the first word decides
+		sql = postgresText.ReplaceAllLiteralString(sql, " ")
+	}
+	for statement := range strings.SplitSeq(sql, ";") {
 		switch Verb(statement) {
 		case "INSERT", "UPDATE", "DELETE", "MERGE", "CALL", "TRUNCATE":
 			return true

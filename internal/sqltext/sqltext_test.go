@@ -42,7 +42,8 @@ func FuzzIsPostgresWrite(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, sql string) {
-		assert.Equal(t, IsPostgresWrite(sql), IsPostgresWrite("SELECT 1; -- a comment\n"+sql))
+		assert.Equal(t, IsPostgresWrite(sql), IsPostgresWrite("-- a comment\n"+sql))
+		assert.True(t, IsPostgresWrite("SELECT 1; DELETE "+sql))
 		assert.False(t, IsPostgresWrite("WITH a AS (SELECT '"+strings.ReplaceAll(sql, "'", "''")+"') TABLE a"))
 	})
 }
