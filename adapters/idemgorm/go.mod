@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261229084418-18d15717b5da
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229084420-c7317b89b855
+	github.com/idem-go/idem v0.0.0-20261229213750-d674d0e8f93b
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229211657-65008291a4d2
 	gorm.io/gorm v1.31.2
 )
 

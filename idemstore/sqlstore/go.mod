@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261229084418-18d15717b5da
+require github.com/idem-go/idem v0.0.0-20261229213750-d674d0e8f93b
