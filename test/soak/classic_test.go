@@ -4,7 +4,6 @@ package soak
 
 import (
 	"context"
-	"os"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,10 +16,7 @@ import (
 // A classic queue lives on one node. A consumer on another node names that node's death as a cause
 // of its cancellation, and resumes when the node is back.
 func TestAConsumerOutlastsTheNodeOfItsClassicQueue(t *testing.T) {
-	home := os.Getenv("IDEM_RABBITMQ4_HOME")
-	if home == "" {
-		t.Skip("IDEM_RABBITMQ4_HOME is not set; make test-slow sets it")
-	}
+	home := rabbitMQHome(t)
 	c := startCluster(t, home)
 	healthy, owner := c.nodes[0], c.nodes[2]
 	conn, err := owner.dial()

@@ -42,6 +42,16 @@ type node struct {
 	kill      func()
 }
 
+// rabbitMQHome returns the folder of RabbitMQ's programs, or skips the test.
+func rabbitMQHome(t *testing.T) string {
+	t.Helper()
+	home := os.Getenv("IDEM_RABBITMQ4_HOME")
+	if home == "" {
+		t.Skip("IDEM_RABBITMQ4_HOME is not set; make test-slow sets it")
+	}
+	return home
+}
+
 func startCluster(t *testing.T, home string) *cluster {
 	c := newCluster(t, home)
 	c.start(c.nodes...)

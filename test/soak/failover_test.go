@@ -29,10 +29,7 @@ import (
 // The leader of a quorum queue is killed again and again, while three consumers that share a guard
 // in Redis are replaced one after the other: no confirmed message is lost, and none is handled twice.
 func TestSoakRabbitMQCluster(t *testing.T) {
-	home := os.Getenv("IDEM_RABBITMQ4_HOME")
-	if home == "" {
-		t.Skip("IDEM_RABBITMQ4_HOME is not set; make test-slow sets it")
-	}
+	home := rabbitMQHome(t)
 	lasts, err := time.ParseDuration(cmp.Or(os.Getenv("IDEM_SOAK"), "10m"))
 	require.NoError(t, err)
 	options, err := redis.ParseURL(testkit.Redis.URL())

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -28,10 +27,7 @@ import (
 // A node is cut off from the other two, but not from its clients. Events and dead letters move to
 // another node, and dead letters never look absent.
 func TestSoakRabbitMQPartition(t *testing.T) {
-	home := os.Getenv("IDEM_RABBITMQ4_HOME")
-	if home == "" {
-		t.Skip("IDEM_RABBITMQ4_HOME is not set; make test-slow sets it")
-	}
+	home := rabbitMQHome(t)
 	c := newCluster(t, home)
 	links := c.linkByProxies()
 	c.start(c.nodes...)

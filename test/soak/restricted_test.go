@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -28,10 +27,7 @@ import (
 
 // Alarms, users, limits and restarts can't be tried on a RabbitMQ that other tests share.
 func TestSoakRestrictedRabbitMQ(t *testing.T) {
-	home := os.Getenv("IDEM_RABBITMQ4_HOME")
-	if home == "" {
-		t.Skip("IDEM_RABBITMQ4_HOME is not set; make test-slow sets it")
-	}
+	home := rabbitMQHome(t)
 	n := startCluster(t, home).nodes[0]
 	for name, check := range map[string]func(restricted){
 		"a memory alarm":         restricted.alarm,
