@@ -2,6 +2,7 @@ package mongostore
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -49,5 +50,6 @@ func isLost(err error) bool {
 
 // isConflict also reads the text, which is all that is left of an error that was formatted with %v.
 func isConflict(err error) bool {
-	return (isRolledBack(err) || strings.Contains(err.Error(), "(WriteConflict)")) && !isLost(err)
+	text := fmt.Sprint(err) // the method Error may panic if the work has returned a nil pointer
+	return (isRolledBack(err) || strings.Contains(text, "(WriteConflict)")) && !isLost(err)
 }

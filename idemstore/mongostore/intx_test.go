@@ -3,6 +3,7 @@ package mongostore_test
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -352,4 +353,16 @@ func TestCallersHangUpAtRandom(t *testing.T) {
 		require.NoError(t, a.run(t.Context(), fmt.Sprint(n), a.pay))
 	}
 	a.requireCounts(1000, 1000, 0)
+}
+
+func TestANilPointerAsTheWorksErrorRollsBackWithoutAPanic(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	var failure *json.SyntaxError // its method Error panics
+	err := a.run(t.Context(), "k", func(ctx context.Context) error {
+		require.NoError(t, a.pay(ctx))
+		return failure
+	})
+	require.ErrorIs(t, err, failure)
+	a.requireCounts(0, 0, 0)
 }
