@@ -50,6 +50,10 @@ func TestRedisClusterIsListedWholeThroughAnyNode(t *testing.T) {
 		sh.run(t, 0, "dlq", "redrive", "a", "--to", "b", "--yes")
 	}
 	require.EqualValues(t, 2, cluster.XLen(t.Context(), "b").Val())
+
+	// Behind a tunnel, the addresses that the cluster announces are out of reach.
+	require.NoError(t, nodes[0].ConfigSet(t.Context(), "cluster-announce-port", testkit.FreePort(t)).Err())
+	require.Len(t, brokerShell("redis://"+first).json(t, 0, "dlq", "list", "b"), 2)
 }
 
 func TestRedisSentinel(t *testing.T) {
