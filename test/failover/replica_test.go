@@ -144,7 +144,7 @@ func (r *replica) send(from, to int) {
 	})
 }
 
-// request retries each second until it succeeds.
+// request retries until it succeeds, like a client with a backoff of one second.
 func (r *replica) request(key string) {
 	for ctx := r.t.Context(); ctx.Err() == nil; time.Sleep(time.Second) {
 		request, _ := http.NewRequestWithContext(ctx, http.MethodPost, r.endpoint.URL, nil)
@@ -161,12 +161,12 @@ func (r *replica) request(key string) {
 
 // await waits until all work for n orders is done.
 func (r *replica) await(n int, since time.Time) {
-	for r.handled.count() < n || r.published.count() < n || r.responded.count() < n/ordersPerRequest {
-		if time.Since(since) > deadline {
-			r.t.Fatalf("the %s replica has stalled at %d messages, %d events and %d requests, for %d orders; it ends with %v",
-				r.name, r.handled.count(), r.published.count(), r.responded.count(), n, r.stop())
-		}
-		time.Sleep(50 * time.Millisecond)
+	done := func() bool {
+		return r.handled.count() >= n && r.published.count() >= n && r.responded.count() >= n/ordersPerRequest
+	}
+	if !assert.Eventually(r.t, done, deadline-time.Since(since), 50*time.Millisecond) {
+		r.t.Fatalf("the %s replica has stalled at %d messages, %d events and %d requests, for %d orders; it ends with %v",
+			r.name, r.handled.count(), r.published.count(), r.responded.count(), n, r.stop())
 	}
 }
 
