@@ -4,7 +4,7 @@ go 1.24.0
 
 require (
 	github.com/idem-go/idem v0.0.0-20261229213750-d674d0e8f93b
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229211657-65008291a4d2
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229214132-ff7c9d8f2bc1
 	gorm.io/gorm v1.31.2
 )
 

@@ -10,13 +10,13 @@ require (
 	github.com/aws/aws-sdk-go-v2/service/sqs v1.53.0
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/idem-go/idem v0.0.0-20261229213750-d674d0e8f93b
-	github.com/idem-go/idem/adapters/idemamqp v0.0.0-20261229211510-1b4b3c5d3065
-	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261229203550-5d66f818a4ee
-	github.com/idem-go/idem/adapters/idemnats v0.0.0-20261229210516-878b1c6007ac
-	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261229202935-456cb2fccffb
-	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261229084420-c7317b89b855
-	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261229084420-c7317b89b855
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229211657-65008291a4d2
+	github.com/idem-go/idem/adapters/idemamqp v0.0.0-20261229214132-ff7c9d8f2bc1
+	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261229214132-ff7c9d8f2bc1
+	github.com/idem-go/idem/adapters/idemnats v0.0.0-20261229214132-ff7c9d8f2bc1
+	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261229214132-ff7c9d8f2bc1
+	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261229214132-ff7c9d8f2bc1
+	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261229214132-ff7c9d8f2bc1
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261229214132-ff7c9d8f2bc1
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/mattn/go-isatty v0.0.24
 	github.com/nats-io/nats.go v1.55.0
