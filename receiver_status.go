@@ -29,9 +29,11 @@ type Status struct {
 	LastErrorAt time.Time
 
 	// OldestFailure is the longest time since an unsettled message first failed; 0 if none has failed. A
-	// message that comes back to this Receiver keeps its first failure, even after Postpone. On another
-	// replica the time starts anew, so it can fall after HoldTimeout although the message still fails. On
-	// Lambda it is 0 between invocations, so it can't raise an alert there.
+	// message that comes back to this Receiver keeps its first failure, even after Postpone. A handler's own
+	// requeue counts as a failure, and so does a delivery's method Postpone on SQS and JetStream.
+	//
+	// On another replica the time starts anew, so it can fall after HoldTimeout although the message still
+	// fails. On Lambda it is 0 between invocations, so it can't raise an alert there.
 	OldestFailure time.Duration
 
 	// Workers is how many handlers the running calls of Consume allow. It is 0 on Watermill and Lambda,

@@ -20,8 +20,8 @@ groups:
           or 0 * group by (job, idem_receiver_name) (last_over_time(idem_receiver_consuming[1d]))
 
       - alert: IdemConsumerGone
-        # This also finds a crash loop. To leave out jobs that scale to zero, write
-        # idem:receiver:reported{job!~"reports|exports"} in both places.
+        # This also finds a crash loop, unless the processes are back before the next scrape. To leave out jobs
+        # that scale to zero, write idem:receiver:reported{job!~"reports|exports"} in both places.
         expr: avg_over_time(idem:receiver:reported[5m]) < 0.5 or resets(idem:receiver:reported[15m]) >= 4
         for: 3m
         labels: {severity: critical}
@@ -51,8 +51,9 @@ groups:
           runbook_url: https://github.com/idem-go/idem/blob/main/docs/runbook.md#what-is-stuck
 
       - alert: IdemMessageKeepsFailing
-        # Keep the threshold and "for" together below Receiver.HoldTimeout. "for" lets a postponed message
-        # pass, which keeps its first failure.
+        # Keep the threshold and "for" together below Receiver.HoldTimeout. A postponed message can count as
+        # failing while it is back, and "for" lets that pass. If a consumer has such a message at all times, as with
+        # many of them or a delay below its backoff, leave it out with {idem_receiver_name!="orders"}.
         expr: idem_receiver_oldest_failure_seconds > 10 * 60
         for: 2m
         labels: {severity: critical}
@@ -62,10 +63,10 @@ groups:
           runbook_url: https://github.com/idem-go/idem/blob/main/docs/runbook.md#what-is-stuck
 
       - alert: IdemWorkersBusy
-        # Watermill and Lambda report 0 workers.
+        # Only replicas that report workers count. Watermill and Lambda have 0, and an earlier idemotel has no such gauge.
         expr: >
-          sum by (job, idem_receiver_name) (sum_over_time(idem_receiver_running[5m]))
-          / (sum by (job, idem_receiver_name) (sum_over_time(idem_receiver_workers[5m])) > 0) > 0.9
+          sum by (job, idem_receiver_name) (sum_over_time(idem_receiver_running[5m]) and sum_over_time(idem_receiver_workers[5m]) > 0)
+          / sum by (job, idem_receiver_name) (sum_over_time(idem_receiver_workers[5m])) > 0.9
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -145,7 +146,8 @@ groups:
           runbook_url: https://github.com/idem-go/idem/blob/main/docs/runbook.md#why-did-it-run-twice
 
       - alert: IdemMessagesWithoutID
-        # The first line is for guards, and the others are for inboxes.
+        # The first line is for guards. The others are for inboxes, and for any other observed Receiver. If its handler
+        # needs no id or finds its own, write idem_unidentified_total{messaging_destination_name!="orders"} in each place.
         expr: >
           increase(idem_guard_unidentified_total[10m]) > 0
           or on (job, instance, idem_guard_name) sum by (job, instance, idem_guard_name) (label_replace(
@@ -169,7 +171,8 @@ groups:
           runbook_url: https://github.com/idem-go/idem/blob/main/docs/runbook.md#why-did-it-run-twice
 
       - alert: IdemRequestsUnclear
-        # After "store-down" a retry is safe, so that reason counts only if it goes on.
+        # After "store-down" a retry is safe, so that reason counts only if it goes on. To show that, an endpoint
+        # needs a request every two minutes.
         expr: >
           sum by (job, http_route, idem_reason) (idem:results:recent{idem_reason=~"outcome-unknown|interrupted"}) > 0
           or (sum by (job, http_route, idem_reason) (increase(idem_results_total{idem_reason="store-down"}[2m])) > 0

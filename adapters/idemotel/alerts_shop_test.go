@@ -214,6 +214,12 @@ func (o *order) Requeue(ctx context.Context, cause error) error {
 	return o.delivery.Requeue(ctx, cause)
 }
 
+// postpone is like Postpone on SQS and JetStream, which the Receiver sees as a requeue.
+func (o *order) postpone(ctx context.Context, delay time.Duration) error {
+	time.AfterFunc(delay, func() { o.shop.queues[o.queue] <- o.id })
+	return o.delivery.Requeue(ctx, nil)
+}
+
 func (o *order) Reject(ctx context.Context, cause error) error {
 	if err := o.shop.now.Load().rejectErr; err != nil {
 		return err
@@ -264,7 +270,13 @@ func (r *replica) forEach(queue string, handle func(id string)) {
 	})
 }
 
-func (r *replica) handle(ctx context.Context, o *order) error { return r.work(ctx, o.id) }
+func (r *replica) handle(ctx context.Context, o *order) error {
+	err := r.work(ctx, o.id)
+	if o.id == "postponed" {
+		return o.postpone(ctx, time.Minute)
+	}
+	return err
+}
 
 func (r *replica) watched(queue string, receiver *idem.Receiver[*order]) *idem.Receiver[*order] {
 	receiver.Observe, receiver.MaxAttempts, receiver.Logger = idemotel.Observe(), 10, noLog

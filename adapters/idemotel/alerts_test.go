@@ -39,6 +39,7 @@ var days = []day{
 	{"steady without workers", only(router), nil, with(conditions{}), 35, ""},
 	{"idle", everything, nil, with(conditions{idle: true}), 15, ""},
 	{"a rolling deploy", everything, nil, deploy, 15, ""},
+	{"a half-finished upgrade at half load", only(inbox), withoutWorkersGauge, with(conditions{handlerTime: 22 * time.Second}), 35, ""},
 	{"a restart of all replicas", consumers, nil, restart, 15, ""},
 	{"a failed scrape after an old dead letter", only(inbox), send("malformed", ""), failScrapes, 15, ""},
 	{"a short outage of the database", everything, nil, briefly(conditions{databaseErr: errBroken}), 15, ""},
@@ -49,6 +50,7 @@ var days = []day{
 	{"a backlog of ten minutes", consumers, nil, sell(280), 40, ""},
 	{"a long replay", only(inbox), nil, with(conditions{id: replayed, databaseDelay: handlerTime}), 15, ""},
 	{"a replay under a shared guard", only(sharedGuard), nil, with(conditions{id: replayed}), 10, ""},
+	{"a short outage beside a postponed message", only(inbox), send("postponed"), briefly(conditions{databaseErr: errBroken}), 15, ""},
 	{"declined cards", only(endpoint), nil, with(conditions{status: http.StatusPaymentRequired}), 15, ""},
 	{"declined cards as errors", only(endpoint), nil, with(conditions{handlerErr: errBroken}), 15, ""},
 	{"one replica can't read the outbox", only(relay), nil, with(conditions{unreadableBy: "a"}), 15, ""},
@@ -105,6 +107,12 @@ func send(ids ...string) step {
 			s.send(id)
 		}
 	}
+}
+
+// withoutWorkersGauge makes the replica b look like one with an earlier idemotel.
+func withoutWorkersGauge(s *shop) {
+	metrics := s.replicas["b"].metrics
+	s.replicas["b"].metrics = func() string { return strings.ReplaceAll(metrics(), "idem_receiver_workers", "unknown") }
 }
 
 func sell(n int) step { return func(s *shop) { s.sell(n) } }
@@ -172,7 +180,8 @@ func failScrapes(s *shop) {
 
 func TestAlerts(t *testing.T) {
 	const warmUp = 12 * time.Minute
-	// The race detector makes scrapes slow, so it gets only the first days, which have every part and a deploy.
+	// make test, with -short, and the slow tier play all days. The race detector makes scrapes slow, so its tier
+	// gets only the first days, which have every part and a deploy.
 	for _, d := range testkit.ByTier(days, days[:4], days) {
 		t.Run(d.name, func(t *testing.T) {
 			var s *shop
