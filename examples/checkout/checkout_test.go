@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -150,6 +151,17 @@ func TestAnUnknownOutcomeKeepsItsAttempt(t *testing.T) {
 	require.Contains(t, form, "confirmed yet")
 	r.expire(form)
 	require.Contains(t, r.submit(form, "", "declined"), "Zoë. "+paid)
+	r.expect(2, 1)
+}
+
+func TestAPendingCartIsConfirmedWithoutTheOtherFieldsOfItsForm(t *testing.T) {
+	r := newRig(t)
+	form := r.newCart()
+	withTerms := fill(form, "Zoë", "timeout")
+	withTerms.Body = io.NopCloser(io.MultiReader(withTerms.Body, strings.NewReader("&terms=on")))
+	withTerms.ContentLength = -1
+	require.Contains(t, r.visit(withTerms, "a"), "may have been charged")
+	require.Contains(t, r.submit(form, "Zoë", "timeout"), paid)
 	r.expect(2, 1)
 }
 

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"net/http"
+	"net/url"
 	"strconv"
 	"strings"
 	"time"
@@ -74,6 +75,13 @@ func (s *shop) nextAttempt(w http.ResponseWriter, r *http.Request, c cart, notic
 		return
 	}
 	redirectToCart(w, r)
+}
+
+// paymentFields is what two forms with one key must share. A pending cart's form repeats only these fields, so
+// the first form may have others, such as a box for the terms or a CSRF token.
+func paymentFields(_ *http.Request, body []byte) (version byte, same []byte) {
+	form, _ := url.ParseQuery(string(body)) // like PostFormValue, it skips a malformed field
+	return 2, []byte(url.Values{"cents": form["cents"], "name": form["name"], "card": form["card"]}.Encode())
 }
 
 // refuse shows idem's refusals as pages instead of JSON.

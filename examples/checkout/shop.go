@@ -55,9 +55,10 @@ func openShop(ctx context.Context, file string, charge chargeFunc) (*shop, error
 	// A transaction can't undo a charge, and on SQLite it would block all other carts during the call.
 	s := &shop{db: db, charge: charge, runner: &idemstore.ClaimFirst{Store: store, KeepFingerprint: true}}
 	s.endpoint, err = idemhttp.New(s.runner, "pay-cart", idemhttp.Policy{
-		Scope:  customer,
-		Key:    func(r *http.Request, _ []byte) string { return r.PostFormValue("key") },
-		Refuse: s.refuse,
+		Scope:       customer,
+		Key:         func(r *http.Request, _ []byte) string { return r.PostFormValue("key") },
+		Fingerprint: paymentFields,
+		Refuse:      s.refuse,
 	})
 	_, schemaErr := db.ExecContext(ctx, schema)
 	if err := errors.Join(err, schemaErr, store.Migrate(ctx)); err != nil {
