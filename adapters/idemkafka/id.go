@@ -64,6 +64,10 @@ func WithIDFrom(read idemid.Func) Option {
 // a mirror whose topic has another name needs the option, and a processor that sets a new "idem-id"
 // must remove "idem-topic".
 //
+// Of several options for the id, only the last applies, and with this one a record without the header has no
+// id. If a renamed mirror also has other producers' records, pass only [WithIDFrom], with
+// idemid.First(idemid.Header("idem-id"), theirs).
+//
 // The topic is part of every record's identity. If a consumer fails over to a mirror whose topic has
 // another name, handled records run again there.
 func WithOutboxID() Option { return WithID(HeaderID(idemoutbox.IDHeader)) }

@@ -45,6 +45,8 @@ func WithIDFrom(read idemid.Func) Option {
 // WithOutboxID takes the id from the attribute that a [Publisher] writes. A message without it has
 // Pub/Sub's id.
 //
+// Don't copy that attribute to several derived messages, since all but the first would be skipped.
+//
 // Of several options for the id, only the last applies. If other producers have ids of their own, pass
 // only [WithIDFrom], with idemid.First(idemid.Header("idem-id"), theirs).
 func WithOutboxID() Option {

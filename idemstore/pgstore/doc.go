@@ -14,7 +14,8 @@
 // # PgBouncer
 //
 // In transaction mode, set default_query_exec_mode=cache_describe. After a migration has changed the types
-// of a statement's arguments or its result's columns, that statement can fail once on each connection.
+// of a statement's arguments or its result's columns, that statement can fail once on each connection. In a
+// pgx.Batch it can keep failing, so call the pool's Reset or restart the service after such a migration.
 //
 // The store also works in the mode exec, if bytea_output is hex. But pgx then doesn't know the types of
 // your own arguments, so a struct, a map or a []byte for a jsonb column fails.
