@@ -61,3 +61,17 @@ func TestREADMEsSwitchOfRolesEndsWithTheHandler(t *testing.T) {
 		require.NoError(t, s.handleOn(s.pool, printed(t, `SET (LOCAL )?ROLE`)+" pg_monitor"))
 	}
 }
+
+func TestSchemaNeedsTheStoresSchemaFirstInTheSearchPath(t *testing.T) {
+	own, dsn := testkit.PostgresSchema(t)
+	other, _ := testkit.PostgresSchema(t)
+	s := &shop{t: t, schema: own}
+	migrateAndHandle := func(searchPath string) error {
+		pool := pgtest.Pool(t, dsn, pgtest.Param("search_path", searchPath))
+		_, err := pool.Exec(t.Context(), pgstore.Schema)
+		require.NoError(t, err)
+		return s.handleOn(pool, "SELECT 1")
+	}
+	require.ErrorContains(t, migrateAndHandle(other+","+own), "idem_claims")
+	require.NoError(t, migrateAndHandle(own+","+other))
+}
