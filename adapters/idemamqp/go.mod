@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemamqp
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261230103028-8e04434420e4
+	github.com/idem-go/idem v0.0.0-20261230222821-12d440f817bf
 	github.com/rabbitmq/amqp091-go v1.16.0
 	github.com/stretchr/testify v1.12.1
 )

@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261230103028-8e04434420e4
+	github.com/idem-go/idem v0.0.0-20261230222821-12d440f817bf
 	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261230112035-54290d93cf57
 	gorm.io/gorm v1.31.2
 )

@@ -9,9 +9,9 @@ require (
 	github.com/aws/aws-sdk-go-v2/config v1.33.16
 	github.com/aws/aws-sdk-go-v2/service/sqs v1.53.0
 	github.com/go-sql-driver/mysql v1.11.0
-	github.com/idem-go/idem v0.0.0-20261230103028-8e04434420e4
+	github.com/idem-go/idem v0.0.0-20261230222821-12d440f817bf
 	github.com/idem-go/idem/adapters/idemamqp v0.0.0-20261230134005-bae1699f719e
-	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261230104330-06e0463b2e92
+	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261230222912-d13c4412dbe6
 	github.com/idem-go/idem/adapters/idemnats v0.0.0-20261230104330-06e0463b2e92
 	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261230104330-06e0463b2e92
 	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261230104330-06e0463b2e92

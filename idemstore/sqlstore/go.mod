@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261230103028-8e04434420e4
+require github.com/idem-go/idem v0.0.0-20261230222821-12d440f817bf
