@@ -4,7 +4,7 @@ go 1.24.0
 
 require (
 	github.com/idem-go/idem v0.0.0-20261230222821-12d440f817bf
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261230112035-54290d93cf57
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261230223209-c5c5dfa22701
 	gorm.io/gorm v1.31.2
 )
 
