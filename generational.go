@@ -258,7 +258,7 @@ func (g *Generational) Forget(id Identity) bool {
 // that takes. It is no claim, and keeps the id no longer for other callers.
 type watch struct{ hash, token uint64 }
 
-func (g *Generational) watch(ctx context.Context, id Identity) watch {
+func (g *Generational) beginWatch(ctx context.Context, id Identity) watch {
 	s, k := g.find(id, new(idset.Scratch))
 	s.lock(g.now())
 	s.token++

@@ -12,10 +12,15 @@ import (
 // ErrInvalidOption is wrapped by every error about an option or a wrong argument, such as
 // a nil client. The error's text names the option, its value and the bound.
 //
-// A loop that restarts the Run of an adapter or a relay should give up on this error and on
-// [ErrInvalidReceiver]. The error of an outage wraps neither. Nor does a broker's refusal of a
-// password, a consumed queue that is missing or set up wrongly, or an error of your own dial, as for a
-// malformed URL. A missing dead-letter stream on JetStream does count as a wrong option.
+// If you restart the Run of an adapter or a relay in a loop, give up on this error and on
+// [ErrInvalidReceiver], since the next Run would fail in the same way. On JetStream, the error for a
+// missing dead-letter stream also wraps ErrInvalidOption.
+//
+// These errors wrap neither of the two, so such a loop keeps trying:
+//   - The broker is down.
+//   - The broker refuses the password.
+//   - The queue to consume is missing, or is set up wrongly.
+//   - Your own dial function fails, for example because its URL is malformed.
 var ErrInvalidOption = errors.New("idem: invalid option")
 
 // Option sets one property of a guard. A zero value is an error, not the default: leave

@@ -23,6 +23,8 @@ import (
 //   - for deadlines and rebalances: [Extender], [WaitLimiter], [RunLimiter]
 //   - to follow the Receiver: [RunListener], [GroupListener], [PostponeListener], [DoneListener]
 //
+// If a delivery has the method SentAt() time.Time, the Receiver calls it for [Event.SentAt].
+//
 // For a source that acks on receipt, use [AutoAck].
 type Delivery interface {
 	// Identity returns the id of the message. If there is a guard, an error counts as a

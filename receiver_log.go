@@ -37,8 +37,8 @@ func throttled(throttle *backoff.Throttle, level slog.Level) slog.Level {
 	return slog.LevelDebug
 }
 
-// reporter logs about one delivery, and turns the panics of the user's code into errors.
-type reporter struct {
+// deliveryLog logs about one delivery, and turns the panics of the user's code into errors.
+type deliveryLog struct {
 	ctx    context.Context
 	id     *Identity
 	logger *slog.Logger // nil: slog.Default()
@@ -49,7 +49,7 @@ type reporter struct {
 
 // failure logs a delivery's first failure at Info, but only once a minute. Transient errors have a
 // line of their own, so that they don't hide a fault of the handler.
-func (l *reporter) failure(text string, r *run, f *failureRecord) {
+func (l *deliveryLog) failure(text string, r *run, f *failureRecord) {
 	seen, throttle := &l.failed, &l.limits.failure
 	if r.transient {
 		text, seen, throttle = "idem: transient error, the message will run again", &l.failedTransiently, &l.limits.transient
@@ -58,28 +58,28 @@ func (l *reporter) failure(text string, r *run, f *failureRecord) {
 	if !*seen {
 		*seen, level = true, throttled(throttle, slog.LevelInfo)
 	}
-	l.log(level, text, slog.Int("attempt", f.runs), slog.Any("error", f.cause))
+	l.write(level, text, slog.Int("attempt", f.runs), slog.Any("error", f.cause))
 }
 
 // runEnded logs what was amiss with a run, whatever its result.
-func (l *reporter) runEnded(r *run, s situation) {
+func (l *deliveryLog) runEnded(r *run, s situation) {
 	if r.outcome != Ack {
 		for _, pass := range r.inboxes.Passes() {
 			r.inboxes.WarnOfFailure(pass, r.err)
 		}
 	}
 	if r.took > slowRun {
-		l.log(throttled(&l.limits.slow, slog.LevelWarn), "idem: a handler ran for over a minute", slog.Duration("duration", r.took))
+		l.write(throttled(&l.limits.slow, slog.LevelWarn), "idem: a handler ran for over a minute", slog.Duration("duration", r.took))
 	}
 	settlesInGrace := s.inGrace && (s.outcome == Ack || s.outcome == Postpone || s.rejected)
 	if s.lost && !s.settled && !s.stopping && !settlesInGrace {
-		l.log(throttled(&l.limits.lost, slog.LevelWarn), "idem: the delivery was lost while its handler ran; the broker may deliver the message again",
+		l.write(throttled(&l.limits.lost, slog.LevelWarn), "idem: the delivery was lost while its handler ran; the broker may deliver the message again",
 			slog.Duration("duration", r.took), slog.Any("error", r.err))
 	}
 }
 
-func (l *reporter) arrivedAcked() {
-	l.log(throttled(&l.limits.arrivedAcked, slog.LevelWarn),
+func (l *deliveryLog) arrivedAcked() {
+	l.write(throttled(&l.limits.arrivedAcked, slog.LevelWarn),
 		"idem: a delivery arrived acked, so its handler doesn't run; for a source that acks on receipt, use idem.AutoAck")
 }
 
@@ -87,17 +87,17 @@ func (l *reporter) arrivedAcked() {
 const suspiciousDeliveries = 10
 
 // firstRun is called before a message's first run in this Receiver, which may be the process's last.
-func (l *reporter) firstRun(d Delivery) {
+func (l *deliveryLog) firstRun(d Delivery) {
 	if counter, ok := d.(DeliveryCountReporter); ok && counter.DeliveryCount() >= suspiciousDeliveries {
-		l.log(throttled(&l.limits.redelivered, slog.LevelWarn),
+		l.write(throttled(&l.limits.redelivered, slog.LevelWarn),
 			"idem: a message has been delivered many times; if the process keeps dying, idemstore.Quarantine finds the message that kills it",
 			slog.Int("deliveries", counter.DeliveryCount()))
 	}
 }
 
-func (l *reporter) missingID() {
+func (l *deliveryLog) missingID() {
 	if !l.limits.missingID.Swap(true) {
-		l.log(slog.LevelWarn, "idem: "+missingid.EmptyText)
+		l.write(slog.LevelWarn, "idem: "+missingid.EmptyText)
 	}
 }
 
@@ -108,7 +108,7 @@ func (r *Receiver[D]) logOvertaken(m grouporder.Member) {
 	}
 }
 
-func (l *reporter) brokerError(d Delivery, verb string, err error) {
+func (l *deliveryLog) brokerError(d Delivery, verb string, err error) {
 	if err == nil {
 		return
 	}
@@ -122,29 +122,29 @@ func (l *reporter) brokerError(d Delivery, verb string, err error) {
 		level = throttled(&l.limits.brokerError, level)
 	}
 	l.brokerFailed = true
-	l.log(level, text, slog.String("verb", verb), slog.Any("error", err))
+	l.write(level, text, slog.String("verb", verb), slog.Any("error", err))
 }
 
 // protect calls a function of the user's, and returns its panic as an error.
-func (l *reporter) protect(name string, call func()) (err error) {
+func (l *deliveryLog) protect(name string, call func()) (err error) {
 	defer l.recover(name, &err)
 	call()
 	return nil
 }
 
 // recover turns a panic into an error. It logs the stack of a delivery's first one.
-func (l *reporter) recover(name string, err *error) {
+func (l *deliveryLog) recover(name string, err *error) {
 	if v := recover(); v != nil {
 		*err = fmt.Errorf("idem: panic: %v", v)
 		if !l.panicked {
 			l.panicked = true
-			l.log(slog.LevelError, "idem: "+name+" panicked", slog.Any("panic", v), slog.String("stack", string(debug.Stack())))
+			l.write(slog.LevelError, "idem: "+name+" panicked", slog.Any("panic", v), slog.String("stack", string(debug.Stack())))
 		}
 	}
 }
 
-// log adds the queue and the id. It allocates nothing if the level is off.
-func (l *reporter) log(level slog.Level, text string, attrs ...slog.Attr) {
+// write adds the queue and the id. It allocates nothing if the level is off.
+func (l *deliveryLog) write(level slog.Level, text string, attrs ...slog.Attr) {
 	defer logging.Recover(text)
 	if logger := cmp.Or(l.logger, slog.Default()); logger.Enabled(l.ctx, level) {
 		attrs = append(attrs, slog.String("queue", l.id.Destination), slog.String("id", logging.ShortID(l.id.ID)))
@@ -162,16 +162,16 @@ const (
 	maxSlowLines  = 3           // in each logInterval
 )
 
-// watch logs what a delivery can't log itself. It repeats while there are deliveries, also those
-// that have outlived their Consume.
-func (r *Receiver[D]) watch() {
+// runWatchdog logs slow runs and lasting failures, which a delivery can't log itself. It repeats while
+// there are deliveries, also those that have outlived their Consume.
+func (r *Receiver[D]) runWatchdog() {
 	all := r.monitor().inspect()
 	if len(all) == 0 {
 		return
 	}
 	r.logSlowRuns(all)
 	r.logFailing(all)
-	time.AfterFunc(watchInterval, r.watch)
+	time.AfterFunc(watchInterval, r.runWatchdog)
 }
 
 // logSlowRuns names the oldest of the slow runs.

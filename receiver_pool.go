@@ -25,7 +25,7 @@ type pool[D Delivery] struct {
 	settling       semaphore.Semaphore
 	unsettled      semaphore.Semaphore // one for each unsettled delivery
 	idle           chan *task[D]       // received from by goroutines that have nothing to do
-	watched        chan struct{}       // closed when watch returns
+	drained        chan struct{}       // closed when superviseUntilDrained returns
 	groups         *grouporder.Groups
 	overtaken      func(grouporder.Member)
 	tasks          sync.WaitGroup
@@ -43,7 +43,7 @@ func newPool[D Delivery](ctx context.Context, r *Receiver[D], workers int) *pool
 		settling:  make(semaphore.Semaphore, workers),
 		unsettled: make(semaphore.Semaphore, unsettled),
 		idle:      make(chan *task[D]),
-		watched:   make(chan struct{}),
+		drained:   make(chan struct{}),
 		groups:    grouporder.New(),
 		overtaken: r.logOvertaken,
 	}
@@ -52,7 +52,7 @@ func newPool[D Delivery](ctx context.Context, r *Receiver[D], workers int) *pool
 	values = context.WithValue(values, overtime.LimitKey{}, &p.handlerCtx)
 	p.handlerCtx, p.cancelHandlers = context.WithCancel(values)
 	r.monitor().workers.Add(int64(workers))
-	go p.watch()
+	go p.superviseUntilDrained()
 	return p
 }
 
@@ -69,7 +69,7 @@ func (p *pool[D]) newLink(queue string) *Link { return p.r.NewLink(queue) }
 func (p *pool[D]) close() {
 	p.stop()
 	p.cancelHandlers()
-	<-p.watched
+	<-p.drained
 	p.r.monitor().workers.Add(-int64(cap(p.workers)))
 }
 
@@ -135,7 +135,7 @@ func (p *pool[D]) start(d D) {
 
 // park lets t wait for its group without a goroutine, until it may run or has to leave.
 func (p *pool[D]) park(t *task[D]) {
-	t.claim.watch(t.id)
+	t.claim.beginWatch(t.id)
 	ticket := t.turn.ticket // t may be gone as soon as it is lost
 	stopWatching := latch.AfterFunc(t.lossCtx, func() { p.spawn(t) })
 	p.groups.Park(ticket, &parkedTask[D]{p, t, stopWatching})
@@ -195,9 +195,10 @@ func (p *pool[D]) run(t *task[D]) *task[D] {
 	return nil
 }
 
-// watch warns of stalls until the stop. Then it ends the handlers' context when Drain is over.
-func (p *pool[D]) watch() {
-	defer close(p.watched)
+// superviseUntilDrained warns of stalls until the stop. Then it ends the handlers' context
+// when Drain is over.
+func (p *pool[D]) superviseUntilDrained() {
+	defer close(p.drained)
 	p.warnOfStalls()
 	p.groups.Stop()
 	backoff.Sleep(p.handlerCtx, p.r.drain())

@@ -90,7 +90,7 @@ func (f failureRecord) forLater(owesBackoff bool) failureRecord {
 
 // recordRun updates the message's failure record after a run.
 func (t *task[D]) recordRun(err error) {
-	t.run.classify(err, &t.report)
+	t.run.classify(err, &t.log)
 	settled, outcome := t.d.Settled(), t.run.outcome
 	switch {
 	case settled == Ack, settled == Reject:
@@ -169,7 +169,7 @@ func (t *task[D]) delay() time.Duration {
 	attempt := t.failures.runs + t.failures.rejections
 	delay := backoff.Exponential(attempt, firstBackoff, maxBackoff)
 	if t.r.Backoff != nil {
-		_ = t.report.protect("Backoff", func() { delay = t.r.Backoff(attempt) }) // protect logs it
+		_ = t.log.protect("Backoff", func() { delay = t.r.Backoff(attempt) }) // protect logs it
 	}
 	return delay
 }

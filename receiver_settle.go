@@ -38,7 +38,7 @@ func (t *task[D]) settle(last action) ending {
 		return ending{result: Handled, err: t.ack()}
 	case actSkip:
 		t.complete()
-		t.report.log(slog.LevelDebug, "idem: duplicate skipped")
+		t.log.write(slog.LevelDebug, "idem: duplicate skipped")
 		return ending{result: Skipped, reason: reasonDuplicate, err: t.ack()}
 	case actPostpone:
 		if d, ok := Delivery(t.d).(PostponeListener); ok {
@@ -47,7 +47,7 @@ func (t *task[D]) settle(last action) ending {
 		t.claim.release(t.handlerCtx)
 		return ending{result: Returned, reason: reasonPostponed, err: t.ack(), departure: outOfOrder}
 	case actEndRejected:
-		t.report.log(slog.LevelError, "idem: message rejected", slog.Int("attempts", t.failures.runs), slog.Any("error", cause))
+		t.log.write(slog.LevelError, "idem: message rejected", slog.Int("attempts", t.failures.runs), slog.Any("error", cause))
 		return ending{result: Rejected, err: cause}
 	case actRequeueStopped:
 		return ending{result: Returned, reason: reasonStopped, err: t.requeue(nil, t.stopCtx.Err())}
@@ -74,10 +74,10 @@ func (t *task[D]) complete() {
 }
 
 func (t *task[D]) ack() (err error) {
-	defer t.report.recover("Ack", &err)
+	defer t.log.recover("Ack", &err)
 	err = t.d.Ack(t.r.ackContext())
 	t.r.monitor().setError(err)
-	t.report.brokerError(t.d, "ack", err)
+	t.log.brokerError(t.d, "ack", err)
 	return err
 }
 
@@ -126,12 +126,12 @@ func (t *task[D]) rejectOverdue() action {
 
 // callBroker makes a call that has a time limit, and doesn't end with the handler's context.
 func (t *task[D]) callBroker(verb string, call func(context.Context, error) error, cause error) (err error) {
-	defer t.report.recover(verb, &err)
+	defer t.log.recover(verb, &err)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.handlerCtx), brokerTimeout)
 	defer cancel()
 	err = call(ctx, cause)
 	t.r.monitor().setError(err)
-	t.report.brokerError(t.d, verb, err)
+	t.log.brokerError(t.d, verb, err)
 	return err
 }
 
@@ -141,7 +141,7 @@ func (t *task[D]) drop() ending {
 	settled, ran := t.d.Settled(), t.run.number > 0
 	if settled == Ack && t.run.outcome != Postpone {
 		if !ran {
-			t.report.arrivedAcked()
+			t.log.arrivedAcked()
 		}
 		t.complete()
 		return ending{result: Handled, reason: reasonSelfAcked, ignored: t.run.err}
@@ -154,7 +154,7 @@ func (t *task[D]) drop() ending {
 	case settled == Ack:
 		return ending{result: Returned, reason: reasonPostponed, departure: outOfOrder}
 	case settled == Reject:
-		t.report.log(slog.LevelError, "idem: message rejected by the handler", slog.Any("error", t.run.err))
+		t.log.write(slog.LevelError, "idem: message rejected by the handler", slog.Any("error", t.run.err))
 		return ending{result: Rejected, reason: reasonSelfRejected, err: t.run.err}
 	case settled == Unsettled:
 		end := ending{result: Returned, reason: reasonLost, err: errors.Join(t.failures.cause, errLost)}
@@ -163,7 +163,7 @@ func (t *task[D]) drop() ending {
 		}
 		return end
 	case ran:
-		t.report.failure("idem: the handler has requeued the message", &t.run, &t.failures)
+		t.log.failure("idem: the handler has requeued the message", &t.run, &t.failures)
 		return ending{result: Returned, reason: reasonSelfRequeued, err: t.run.err, departure: requeuedAlone(t.d)}
 	default:
 		return ending{result: Returned, reason: reasonSelfRequeued}
@@ -172,7 +172,7 @@ func (t *task[D]) drop() ending {
 
 // abandon ends a delivery whose goroutine is ending, by runtime.Goexit or by a panic.
 func (t *task[D]) abandon() ending {
-	t.report.log(slog.LevelError, errAbandoned.Error())
+	t.log.write(slog.LevelError, errAbandoned.Error())
 	t.run.abandoned = true
 	t.recordRun(errAbandoned)
 	if t.isGone() {
@@ -185,7 +185,7 @@ func (t *task[D]) abandon() ending {
 func (t *task[D]) finish(end ending) {
 	defer t.cleanUp(end) // also if Observe ends the goroutine
 	if end.result == Returned {
-		t.report.log(slog.LevelDebug, "idem: the delivery ends unhandled", slog.String("reason", end.reason))
+		t.log.write(slog.LevelDebug, "idem: the delivery ends unhandled", slog.String("reason", end.reason))
 	}
 	t.observe(end.result, end.reason, cmp.Or(end.err, end.ignored))
 }
@@ -208,8 +208,8 @@ func (t *task[D]) cleanUp(end ending) {
 
 // heldClaim is the claim of one delivery. It is kept during a backoff, so that duplicates wait.
 type heldClaim struct {
-	guard  IdempotencyGuard // may be nil
-	report *reporter
+	guard IdempotencyGuard // may be nil
+	log   *deliveryLog
 
 	held    bool
 	claim   Claim
@@ -220,9 +220,9 @@ type heldClaim struct {
 	watched watch
 }
 
-// watch is called before a wait. Without a claim, the guard could meanwhile forget that the message
+// beginWatch is called before a wait. Without a claim, the guard could meanwhile forget that the message
 // is a duplicate.
-func (c *heldClaim) watch(id Identity) {
+func (c *heldClaim) beginWatch(id Identity) {
 	if c.held || c.memory != nil || c.guard == nil || id.ID == "" {
 		return
 	}
@@ -231,7 +231,7 @@ func (c *heldClaim) watch(id Identity) {
 		memory, _ = guardmemory.Of(c.guard).(*Generational)
 	}
 	if !memory.off() {
-		_ = c.report.protect("the guard", func() { c.watched, c.memory = memory.watch(c.report.ctx, id), memory }) // protect logs it
+		_ = c.log.protect("the guard", func() { c.watched, c.memory = memory.beginWatch(c.log.ctx, id), memory }) // protect logs it
 	}
 }
 
@@ -239,7 +239,7 @@ func (c *heldClaim) watch(id Identity) {
 func (c *heldClaim) endWatch() (forgotten bool) {
 	if memory := c.memory; memory != nil {
 		c.memory = nil
-		_ = c.report.protect("the guard", func() { forgotten = memory.endWatch(c.report.ctx, c.watched) })
+		_ = c.log.protect("the guard", func() { forgotten = memory.endWatch(c.log.ctx, c.watched) })
 	}
 	return forgotten
 }
@@ -265,7 +265,7 @@ func (c *heldClaim) begin(ctx context.Context, id Identity, arrived time.Time) (
 	if id.ID == "" {
 		ctx = missingid.Reported(ctx) // the Receiver has warned, so the guard adds no line
 	}
-	defer c.report.recover("the guard", &err)
+	defer c.log.recover("the guard", &err)
 	if c.claim, state = c.guard.TryBegin(ctx, id); state == Begun {
 		now := nowAfter(arrived)
 		c.held, c.since, c.checked = true, now, now
@@ -280,7 +280,7 @@ func (c *heldClaim) release(ctx context.Context) { c.settle(ctx, IdempotencyGuar
 func (c *heldClaim) settle(ctx context.Context, settle func(IdempotencyGuard, context.Context, Claim)) {
 	if c.held {
 		c.held = false
-		_ = c.report.protect("the guard", func() { settle(c.guard, ctx, c.claim) }) // protect logs it
+		_ = c.log.protect("the guard", func() { settle(c.guard, ctx, c.claim) }) // protect logs it
 	}
 }
 

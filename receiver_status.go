@@ -14,6 +14,11 @@ import (
 
 // Status is a snapshot of a [Receiver], for probes and metrics. Use Consuming for readiness, and
 // OldestRun for liveness. An idle consumer is healthy, however old its LastSuccess is.
+//
+// If Running stays near Workers, the consumer has too few workers, and falls behind. A consumer can also
+// fall behind with idle workers, so watch the age of its messages too, with [Event.SentAt]. Workers stay
+// idle if the guard or the ack takes longer than the handler. They also stay idle if the backlog is in a few
+// groups or partitions, since each of those runs one message at a time. In that case Waiting is high.
 type Status struct {
 	// Consuming reports whether messages can arrive: an adapter or a Consume is at work, or
 	// Receive has been called, and no [Link] is down.
@@ -36,10 +41,8 @@ type Status struct {
 	// fails. On Lambda it is 0 between invocations, so it can't raise an alert there.
 	OldestFailure time.Duration
 
-	// Workers is how many handlers the running calls of Consume allow. It is 0 on Watermill and Lambda,
-	// which call Receive. If Running stays near Workers, the consumer falls behind. It can also fall behind
-	// with few running: if handlers are quick beside their guard or ack, or if the backlog is in few groups
-	// or partitions. The latter shows in Waiting.
+	// Workers is how many handlers may run at once, over all running calls of Consume. It is 0 on
+	// Watermill and Lambda, which call Receive.
 	Workers int
 }
 
@@ -222,84 +225,4 @@ func (m *monitor) status() Status {
 		}
 	}
 	return s
-}
-
-// Event is the result of one run of a handler, or of a delivery or request that ended
-// without a run, or after its last one. See [Receiver.Observe].
-type Event struct {
-	Result   Result
-	System   string        // the delivery's System, such as "rabbitmq", or "unknown"; empty for HTTP
-	Name     string        // of the queue, topic, stream or HTTP endpoint
-	Attempt  int           // how often the handler has been called for this delivery
-	Duration time.Duration // of the run; 0 if the event is not about one
-	Waited   time.Duration // from the arrival to the start of the run, or to the result if there was none
-	Reason   string        // why the result is what it is, in a word or two, such as "duplicate"; may be empty
-	Err      error         // the handler's error, or what went wrong
-	ID       string        // of the message, or the key of the request; for logs, never a label of a metric
-}
-
-// Result is what became of a delivery or request.
-type Result uint8
-
-const (
-	// Handled means that the work was done now.
-	Handled Result = iota + 1
-	// Skipped means that the work had been done before: a duplicate.
-	Skipped
-	// Retried means that the handler failed and will run again in this process.
-	Retried
-	// Returned means that the work isn't done, and that the broker or the client
-	// is to try again.
-	Returned
-	// Rejected means that the work isn't done and won't be: a dead letter, or a
-	// request that was refused.
-	Rejected
-)
-
-// String returns the name of the constant in lower case, as metrics use it.
-func (r Result) String() string {
-	return enumName("Result", uint8(r), "none", "handled", "skipped", "retried", "returned", "rejected")
-}
-
-// The values of [Event.Reason]. Dashboards depend on them.
-const (
-	reasonDuplicate    = "duplicate"
-	reasonPostponed    = "postponed"
-	reasonStopped      = "stopped"
-	reasonRequested    = "by the handler"
-	reasonHeld         = "held"
-	reasonFailing      = "failing"
-	reasonLost         = "lost"
-	reasonAbandoned    = "abandoned"
-	reasonSelfAcked    = "acked by the handler"
-	reasonSelfRejected = "rejected by the handler"
-	reasonSelfRequeued = "given back by the handler"
-)
-
-// observe calls Observe. A panic in it is logged and changes nothing.
-func (t *task[D]) observe(result Result, reason string, err error) {
-	if t.r.Observe == nil {
-		return
-	}
-	defer func() {
-		if v := recover(); v != nil {
-			t.report.log(slog.LevelError, "idem: Observe panicked", slog.Any("panic", v))
-		}
-	}()
-	e := Event{
-		Result: result, Reason: reason, Err: err, System: "unknown", Name: t.id.Destination, ID: t.id.ID,
-		Attempt: t.run.number,
-	}
-	if d, ok := Delivery(t.d).(SystemNamer); ok {
-		e.System = d.System()
-	}
-	if t.run.started.IsZero() {
-		e.Waited = time.Since(t.arrived)
-	} else {
-		e.Waited = t.run.started.Sub(t.arrived)
-	}
-	if t.observedRun < t.run.number { // a later event is not about this run
-		t.observedRun, e.Duration = t.run.number, t.run.took
-	}
-	t.r.Observe(t.handlerCtx, e)
 }

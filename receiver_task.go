@@ -31,7 +31,7 @@ type task[D Delivery] struct {
 	extension *extension.Extension // nil unless the delivery is an Extender
 	notice    runNotice
 	activity  activity
-	report    reporter
+	log       deliveryLog
 
 	observedRun int // the number of the latest run that has had its event
 }
@@ -60,12 +60,12 @@ func newTask[D Delivery](stopCtx, handlerCtx context.Context, r *Receiver[D], d 
 	}
 	t.r, t.d, t.arrived = r, d, time.Now()
 	t.stopCtx, t.handlerCtx = stopCtx, handlerCtx
-	t.report = reporter{ctx: handlerCtx, id: &t.id, logger: r.Logger, limits: &r.logged}
-	t.claim = heldClaim{guard: r.Guard, report: &t.report}
+	t.log = deliveryLog{ctx: handlerCtx, id: &t.id, logger: r.Logger, limits: &r.logged}
+	t.claim = heldClaim{guard: r.Guard, log: &t.log}
 	t.idErr = t.identify()
 	t.watchForLoss()
 	if r.monitor().add(&t.activity, t.id) {
-		time.AfterFunc(watchInterval, r.watch)
+		time.AfterFunc(watchInterval, r.runWatchdog)
 	}
 	return t
 }
@@ -97,11 +97,11 @@ func (t *task[D]) handle() (end ending) {
 		case actRun:
 			next = t.conclude(t.callHandler())
 		case actRetry:
-			t.report.failure("idem: the handler failed, it will run again", &t.run, &t.failures)
+			t.log.failure("idem: the handler failed, it will run again", &t.run, &t.failures)
 			t.observe(Retried, "", t.failures.cause)
 			next = actBackOff
 		case actRequeueLater:
-			t.report.failure("idem: the handler asks for a requeue", &t.run, &t.failures)
+			t.log.failure("idem: the handler asks for a requeue", &t.run, &t.failures)
 			next = actBackOff
 		case actBackOff:
 			next = t.backOff()
@@ -184,16 +184,16 @@ func (t *task[D]) prepare() error {
 }
 
 func (t *task[D]) identify() (err error) {
-	defer t.report.recover("the id function", &err)
+	defer t.log.recover("the id function", &err)
 	t.id, err = t.d.Identity()
 	if err == nil && t.id.ID == "" && t.r.Guard != nil {
-		t.report.missingID()
+		t.log.missingID()
 	}
 	return err
 }
 
 func (t *task[D]) joinGroup() (err error) {
-	defer t.report.recover("Group", &err)
+	defer t.log.recover("Group", &err)
 	if group := t.r.group(t.d); group != "" {
 		if d, ok := Delivery(t.d).(GroupListener); ok {
 			d.JoinedGroup(group)
@@ -206,7 +206,7 @@ func (t *task[D]) joinGroup() (err error) {
 // awaitClaim waits while another delivery has the claim. Whatever Wait returns, the guard is
 // asked again.
 func (t *task[D]) awaitClaim() action {
-	err := t.report.protect("the guard", func() {
+	err := t.log.protect("the guard", func() {
 		t.wait(func(ctx context.Context) { _ = t.r.Guard.Wait(ctx, t.id) })
 	})
 	if err != nil {
@@ -240,9 +240,9 @@ func (t *task[D]) callHandler() (err error) {
 		t.extension.EndRun()
 		t.r.monitor().enter(&t.activity, phaseWaiting)
 	}()
-	defer t.report.recover("the handler", &err)
+	defer t.log.recover("the handler", &err)
 	if t.failures.runs == 0 {
-		t.report.firstRun(t.d)
+		t.log.firstRun(t.d)
 	}
 	return t.r.Handle(ctx, t.d)
 }
@@ -265,15 +265,15 @@ func (t *task[D]) conclude(err error) action {
 	t.turn.startSettling()
 	t.recordRun(err)
 	s := t.situation()
-	t.report.runEnded(&t.run, s)
+	t.log.runEnded(&t.run, s)
 	return s.afterRun()
 }
 
 // classify records what err asks for. If one of its methods panics, as those of a nil pointer may,
 // the panic takes its place.
-func (r *run) classify(err error, report *reporter) {
+func (r *run) classify(err error, log *deliveryLog) {
 	r.err = err
-	defer report.recover("the handler's error", &r.err)
+	defer log.recover("the handler's error", &r.err)
 	r.outcome = outcomeOf(err)
 	if err != nil {
 		r.duplicate, r.transient = isDuplicate(err), IsTransient(err)
@@ -285,7 +285,7 @@ func (r *run) classify(err error, report *reporter) {
 func (t *task[D]) wait(block func(context.Context)) {
 	t.turn.release()
 	t.turn.waited = true
-	t.claim.watch(t.id)
+	t.claim.beginWatch(t.id)
 	ctx, cancel := context.WithCancel(t.stopCtx)
 	defer cancel()
 	stopWatching := context.AfterFunc(t.lossCtx, cancel)
