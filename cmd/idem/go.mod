@@ -29,7 +29,7 @@ require (
 	modernc.org/sqlite v1.64.0
 )
 
-require go.yaml.in/yaml/v3 v3.0.5 // indirect
+require go.yaml.in/yaml/v3 v3.0.6 // indirect
 
 require (
 	filippo.io/edwards25519 v1.2.0 // indirect
