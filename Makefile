@@ -19,10 +19,15 @@ govulncheck   := .tools/$(go-version)/$(GOVULNCHECK)/govulncheck
 PACKAGES  ?=
 TESTFLAGS ?=
 
-# Tests mostly wait for servers, so even two cores run several at once. The tag synctests lets
-# franz-go run on simulated time.
+# The targets share these tags, since other tags would compile the same packages again. synctests lets
+# franz-go run on simulated time, and nomsgpack spares gin a large codec.
+tags := synctests,nomsgpack
+# with-tags passes them to the go commands of a script.
+with-tags = GOFLAGS="$$(go env GOFLAGS) -tags=$(tags)"
+
+# Tests mostly wait for servers, so even two cores run several at once.
 go-test = $(gotestsum) --format pkgname-and-test-fails --hide-summary skipped -- \
-	-count=1 -vet=off -p 6 -parallel 8 -tags synctests
+	-count=1 -vet=off -p 6 -parallel 8 -tags $(tags)
 
 # packages-with lists the packages that have such a function. Linking the others takes a minute.
 packages-with = $(sort $(dir $(shell grep -rl --include='*_test.go' --exclude-dir=.tools '^func $(1)' .)))
@@ -38,10 +43,13 @@ test: modules services $(gotestsum) ## test every module on real servers, with -
 	$(go-test) -short $(TESTFLAGS) $(or $(PACKAGES),work)
 	@scripts/services missing
 
+# SQLite's translated C takes minutes to instrument. A race in the code that calls it is still reported.
+race := -race -gcflags=modernc.org/sqlite/lib=-race=false -gcflags=modernc.org/libc=-race=false
+
 # The timeout is only there to end a hang. It counts for a whole package, which shares the cores with five others.
 .PHONY: test-race
 test-race: services $(gotestsum) ## the same without -short, under the race detector; needs a C compiler
-	$(go-test) -race -timeout 20m $(TESTFLAGS) $(or $(PACKAGES),work)
+	$(go-test) $(race) -timeout 20m $(TESTFLAGS) $(or $(PACKAGES),work)
 	@scripts/services missing
 
 # Each word is one round of tests, on the servers that + joins.
@@ -70,7 +78,7 @@ test-vitess: services $(gotestsum) ## test on Vitess, whose first build takes so
 .PHONY: test-failover
 test-failover: services ## silence a machine under each client, and print when work has resumed; needs micromamba
 	@scripts/servers install kafka44
-	go test -count=1 -vet=off -tags synctests,slow -parallel 16 -timeout 20m -v $(TESTFLAGS) ./test/failover
+	go test -count=1 -vet=off -tags $(tags),slow -parallel 16 -timeout 20m -v $(TESTFLAGS) ./test/failover
 
 # Some slow tests start a cluster of the version that has a fault.
 .PHONY: kafka-jars
@@ -98,8 +106,10 @@ test-slow-go: services $(gotestsum) ## all Go tests, also those with kills, real
 
 # make test-released RELEASES=fd62ad8 MODULES=adapters/idemnats
 .PHONY: test-released
-test-released: services ## run the tests of the released adapters and stores with today's root module
-	scripts/compat test $(TESTFLAGS)
+test-released: export RELEASES ?= $(notdir $(wildcard test/compat/testdata/*))
+test-released: services ## api-check for every release, and the tests of its adapters and stores with today's root module
+	@$(MAKE) --no-print-directory api-check
+	$(with-tags) scripts/compat test $(TESTFLAGS)
 
 # Without a service its tests are skipped, which the script says.
 .PHONY: services
@@ -146,12 +156,12 @@ test-oldest-fasthttp: ## test idemfiber on Fiber v2's own fasthttp
 # A workspace tests one set of versions that nobody imports.
 .PHONY: alone
 alone: ## build every module without the workspace, with the versions of its own go.mod
-	GOWORK=off scripts/modules each 'go mod tidy -diff && go list -export -test ./... >/dev/null'
+	GOWORK=off scripts/modules each 'go mod tidy -diff && go list -tags $(tags) -export -test ./... >/dev/null'
 	scripts/modules oldest-go
 
 .PHONY: install-check
 install-check: services ## go get the last commit from git and from zips, and run a consumer
-	scripts/install-check
+	$(with-tags) scripts/install-check
 
 .PHONY: quickstart
 quickstart: ## run the first example
@@ -173,24 +183,24 @@ fmt: ## check that gofmt has nothing to say
 
 .PHONY: vet
 vet: ## go vet, every module
-	go vet -tags slow,synctests work
+	go vet -tags $(tags),slow work
 
 .PHONY: lint
 lint: $(golangci-lint) ## golangci-lint, every module
-	@LINT="$$PWD/$(golangci-lint)" scripts/modules each '"$$LINT" run --allow-parallel-runners --build-tags slow,synctests ./...'
+	@LINT="$$PWD/$(golangci-lint)" scripts/modules each '"$$LINT" run --allow-parallel-runners --build-tags $(tags),slow ./...'
 
 .PHONY: docs-check
 docs-check: ## check the Go code and the links of all Markdown files, or of FILES
-	@go run ./test/tools/docscheck $(FILES)
+	@$(with-tags) go run ./test/tools/docscheck $(FILES)
 
 .PHONY: mutants-check
 mutants-check: ## check that each mutant still applies to the code
 	@go run ./test/tools/mutants -check $(LISTS)
 
 .PHONY: api-check
-api-check: $(apidiff) ## compare the API with each release, and build and tidy its modules, or MODULES, with today's root
-	@APIDIFF="$$PWD/$(apidiff)" scripts/compat api
-	@scripts/compat build
+api-check: $(apidiff) ## compare the API with the newest release, and build and tidy its modules, or MODULES, with today's root
+	@$(with-tags) APIDIFF="$$PWD/$(apidiff)" scripts/compat api
+	@$(with-tags) scripts/compat build
 	@scripts/compat tidy
 
 .PHONY: vulncheck
@@ -228,7 +238,7 @@ bench-short: $(bench-services) ## try make bench with tiny runs; changes no file
 
 .PHONY: bench-smoke
 bench-smoke: ## run every benchmark for a moment
-	go test -vet=off -run '^$$' -bench . -benchtime 10x -short $(call packages-with,Benchmark)
+	go test -vet=off -tags $(tags) -run '^$$' -bench . -benchtime 10x -short $(call packages-with,Benchmark)
 
 ## Tools
 

@@ -24,7 +24,7 @@ var recordDir = flag.String("record", "", "write command.json to this folder ins
 // scripts/compat runs this test with -record in the release's source tree.
 func TestScriptsOfEachReleaseKeepWorking(t *testing.T) {
 	t.Parallel()
-	today := slices.Concat(commandLines(new(app).rootCommand()), exitCodes(), jsonFields(t))
+	today := slices.Concat(commandLines(new(app).rootCommand()), exitCodes(), deadLetterExitCodes(t), jsonFields(t))
 	slices.Sort(today)
 	if *recordDir != "" {
 		data, err := json.MarshalIndent(slices.Compact(today), "", "\t")
@@ -72,6 +72,29 @@ func exitCodes() (lines []string) {
 		"declined": exitDeclined, "interrupted": exitInterrupted, "closed pipe": exitClosedPipe,
 	} {
 		lines = append(lines, fmt.Sprintf("exit code %d: %s", code, meaning))
+	}
+	return lines
+}
+
+// deadLetterExitCodes lists how stats and discard end, on a queue that begins with one letter.
+func deadLetterExitCodes(t *testing.T) (lines []string) {
+	q := newRedisStreams(t)
+	q.reject("known", "no such customer", "{}")
+	for _, line := range []string{
+		"dlq stats",
+		"dlq stats --id unknown",
+		"dlq stats --since never",
+		"dlq discard --save copy --yes",
+		"dlq discard --id known --yes",
+		"dlq discard --id known --save copy",
+		"dlq discard --id known --save no/folder --yes",
+		"dlq discard --id unknown --save copy --yes",
+		"dlq discard --id known --save copy --yes",
+	} {
+		cmd := q.command(t, append(strings.Fields(line), q.dead)...)
+		err := cmd.Run()
+		require.NotNil(t, cmd.ProcessState, err)
+		lines = append(lines, fmt.Sprintf("idem %s exits with %d", line, cmd.ProcessState.ExitCode()))
 	}
 	return lines
 }

@@ -79,7 +79,7 @@ func (s selection) run(flags ...string) (string, error) {
 	for _, flag := range flags {
 		goFlags += ` "` + flag + `"`
 	}
-	cmd := exec.Command("go", "test", ".", "-vet=off", "-tags=slow,synctests", "-count=1", "-failfast", "-run", s.pattern)
+	cmd := exec.Command("go", "test", ".", "-vet=off", "-tags=synctests,nomsgpack,slow", "-count=1", "-failfast", "-run", s.pattern)
 	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), "GOFLAGS="+goFlags)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
