@@ -21,8 +21,9 @@ var doState = inboxState{retries: freeRetries{needsID: true}}
 //
 //   - An error for which [idem.IsTransient] is true is no fault of the message, so don't count it
 //     as an attempt. It tells of an outage of the database, a wrong set-up, or a cancelled ctx.
-//     Lost connections, conflicts, a full disk and the timeouts of late runs are transient as often as
-//     Inbox says, if the message has an id.
+//     Lost connections, conflicts, a full disk and timeouts after a wait for a connection are transient
+//     as often as Inbox says, if the message has an id. In your own loop, Do can't tell a redrive from
+//     a retry, so a message's counts last until an hour after its last such failure.
 //   - [ErrMismatch] is final: see [WithDoFingerprint].
 //   - Any other error is a failed attempt. After a few, move the message to your dead letters.
 //

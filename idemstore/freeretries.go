@@ -26,19 +26,21 @@ const (
 // The zero value is ready for use.
 type freeRetries struct {
 	counts history.History[messageKey, failureCounts]
+	// lastSuccess has a time for each consumer name, since all calls of Do share one freeRetries.
+	lastSuccess history.History[string, time.Time]
 	// needsID is set if nothing else shows that a message has been here before.
 	needsID bool
 }
 
 type failureCounts struct {
 	lostConnections, conflicts int
-	shares                     int        // of an attempt, left for late runs
+	timeouts                   timeouts
 	key                        messageKey // keeps a delivery alive, so that no other gets its address and its counts
 }
 
 // classify returns the error of a message's failed transaction, as [idem.Transient] if it is to use
 // no attempt.
-func (f *freeRetries) classify(ctx context.Context, d idem.Delivery, claim ID, run handlerRun, err error) error {
+func (f *freeRetries) classify(ctx context.Context, consumer string, d idem.Delivery, claim ID, run handlerRun, err error) error {
 	blocked := errors.Is(err, sqlerr.ErrBlocked)
 	kept := errors.Is(err, ErrKept) // the work won't run again, so no retry can mend it
 	switch {
@@ -48,8 +50,8 @@ func (f *freeRetries) classify(ctx context.Context, d idem.Delivery, claim ID, r
 		return idem.Transient(err)
 	case f.needsID && claim == ID{}:
 		return err
-	case run.clock.timedOutLate() && !kept:
-		return f.shareAttempt(ctx, keyOf(d, claim), run.clock.cost(), err)
+	case run.clock.timedOut() && !kept:
+		return f.afterTimeout(ctx, consumer, keyOf(d, claim), run.clock, err)
 	case run.expired:
 		return err
 	case errors.Is(err, sqlerr.ErrOutage) && !kept: // comes first, since at the commit it can look like a lost connection

@@ -74,19 +74,39 @@ func MessageID(consumer string, id idem.Identity) ID {
 // A sort that fills the disk with temporary files uses an attempt, if the database's error tells it apart;
 // SQLite's doesn't.
 //
-// # Late runs
+// # Timeouts after a wait for a connection
 //
-// A run is late if over half of its time is gone when handle begins, as after a wait for a connection. Late
-// runs that time out are logged, and share an attempt. The first uses one, and the next ones use none until
-// their times in handle add up to about one Timeout. So a message can run up to ten times for each attempt
-// after its first, and its work outside the transaction repeats with each. Under [ClaimFirst] no run is late.
+// Give the pool a connection for each worker, and a few more. SQLite has one connection for writes, so use
+// one worker there. The wait for a connection counts towards [idem.Receiver.Timeout], so with too few
+// connections a good message can time out, and messages that hang can make the consumer fall behind.
+//
+// If more than half of Timeout has passed before handle is called, and handle then times out, the inbox
+// logs a warning, and doesn't count each such failure towards MaxAttempts. It counts the first. It counts
+// another whenever their times in handle add up to about one Timeout. For example, with a Timeout of 10
+// seconds, a message that waits just over 8 seconds each time uses one attempt in five runs. Any work
+// outside the transaction is repeated in each run.
+//
+// In three cases, every timeout uses an attempt:
+//
+//   - The message has already had 15 timeouts that used none. So with a MaxAttempts of 10, handle
+//     times out at most 25 times.
+//   - The message has shown that it hangs. It timed out, another message then succeeded, and the first
+//     message timed out again although handle had at least half of Timeout.
+//   - The Runner is a [ClaimFirst], whose work can't be rolled back.
+//
+// A dead letter that is redriven starts with new counts.
 //
 // # Writes outside the transaction
 //
-// The store warns of a handler that never uses its transaction, or uses it only through an Enqueuer.
-// There is no such warning with pgstore's Ahead, if the handler calls a Runner in its transaction, or under
-// sqlstore's InTx. pgstore's Tracer also finds a write through the pool beside others in the
-// transaction.
+// The store logs a warning if a handler never uses its transaction, or uses it only through an Enqueuer,
+// since such a handler probably writes through the pool. With pgstore, also set pgstore.Tracer on the
+// pool. It finds a write through the pool even if the handler's other writes use the transaction.
+//
+// The store can't tell whether the transaction was used, and so logs no warning, in these cases:
+//
+//   - The Runner is sqlstore's InTx, where your own code holds the transaction.
+//   - The handler calls another Runner in its transaction.
+//   - The Runner has pgstore's option Ahead, which sends statements of yours together with the claim.
 //
 // # What one transaction changes
 //
@@ -195,6 +215,7 @@ func (in *inbox) receive(ctx context.Context, d idem.Delivery, fingerprint Finge
 	// The work has committed, now or in an earlier delivery, so both results below ack the message.
 	in.retries.forget(d, claim.ID)
 	if duplicate == nil {
+		in.retries.noteSuccess(in.consumer)
 		return result.err
 	}
 	if attrs := in.fingerprints.firstOtherVersion(duplicate.Fingerprint, fingerprint); attrs != nil {
@@ -232,12 +253,12 @@ func (in *inbox) resolveFailure(ctx context.Context, d idem.Delivery, id idem.Id
 
 // classify returns the error of a failed run, as [idem.Transient] if it is to use no attempt.
 func (in *inbox) classify(ctx context.Context, d idem.Delivery, id idem.Identity, run handlerRun, err error) error {
-	if run.clock.timedOutLate() && in.lateLog.Allow(warnInterval) {
+	if run.clock.timedOut() && run.clock.isLate() && in.lateLog.Allow(warnInterval) {
 		in.log(ctx, slog.LevelWarn, id, "a message timed out after it had waited for its transaction for most of its time",
 			"waited", run.clock.waited().Round(time.Millisecond), "timeout", run.clock.timeout().Round(time.Millisecond),
-			"hint", "give the pool more connections than there are workers, and give endpoints a store of their own, with WithMaxTransactions")
+			"hint", "give the pool a connection for each worker, or on SQLite use one worker; give endpoints a store of their own, with WithMaxTransactions")
 	}
-	return in.retries.classify(ctx, d, MessageID(in.consumer, id), run, err)
+	return in.retries.classify(ctx, in.consumer, d, MessageID(in.consumer, id), run, err)
 }
 
 // warnOfDamage logs what the rollback of a failed transaction could not undo.

@@ -210,6 +210,9 @@ func (t *batchTx[D]) committed() error {
 	for _, m := range t.fresh {
 		results[m.position] = m.result.err
 	}
+	if len(t.fresh) > 0 {
+		t.retries.noteSuccess(t.consumer)
+	}
 	if !t.retries.isEmpty() {
 		for i, d := range t.deliveries {
 			t.retries.forget(d, MessageID(t.consumer, t.ids[i]))

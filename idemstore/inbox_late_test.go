@@ -25,14 +25,18 @@ const runTimeout = 10 * time.Second
 
 // queuedRunner waits for a connection before each run.
 type queuedRunner struct {
-	wait    time.Duration
-	limit   time.Duration // of its own, on the work; 0 is none
-	repeats bool          // it calls the work twice, as a Begin may
-	err     error         // joins the work's
+	wait      time.Duration
+	limit     time.Duration // of its own, on the work; 0 is none
+	repeats   bool          // it calls the work twice, as a Begin may
+	duplicate bool
+	err       error // joins the work's
 }
 
 func (r queuedRunner) Run(ctx context.Context, _ idemstore.Claim, _ time.Duration, work work) (*idemstore.Record, error) {
 	time.Sleep(r.wait)
+	if r.duplicate {
+		return &idemstore.Record{}, nil
+	}
 	if r.limit > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, r.limit)
@@ -138,7 +142,7 @@ func TestEachLateDoWithoutAnIDUsesAnAttempt(t *testing.T) {
 }
 
 func TestALateMessageReachesTheDeadLettersAlsoAfterARedrive(t *testing.T) {
-	for maxAttempts, want := range map[int]int{1: 1, 3: 21} {
+	for maxAttempts, want := range map[int]int{1: 1, 3: 18, 10: 25} {
 		synctest.Test(t, func(t *testing.T) {
 			var runs int
 			counted := func(ctx context.Context) error {
@@ -155,6 +159,42 @@ func TestALateMessageReachesTheDeadLettersAlsoAfterARedrive(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestAMessageThatHangsGetsNoFreeRuns(t *testing.T) {
+	// Before the late runs that the test counts, m times out late (L) or with all of its time (T). Another
+	// message succeeds (s), is a duplicate (d), or succeeds for another consumer (o).
+	for before, want := range map[string]string{
+		"LsT": "AAA", "TsT": "AAA", "LsLT": "AAA",
+		"LT": "...", "sLT": "...", "LTs": "...", "LsL": "...", "LdT": "...", "LoT": "...", "sT": "A..",
+	} {
+		for _, kind := range []string{"Inbox", "Do", "BatchInbox"} {
+			synctest.Test(t, func(t *testing.T) {
+				late := queuedRunner{wait: 9 * time.Second}
+				var runner queuedRunner
+				var handler func(context.Context) error
+				current := func(ctx context.Context) error { return handler(ctx) }
+				handle, other := eachKindOfInbox(&runner, current, io.Discard)[kind], eachKindOfInbox(&runner, current, io.Discard)[kind]
+				for _, step := range before {
+					runner, handler = queuedRunner{wait: time.Second, duplicate: step == 'd'}, func(context.Context) error { return nil }
+					switch step {
+					case 'L':
+						runner = late
+						fallthrough
+					case 'T':
+						handler = hangs
+						attemptsOf(handle, "m", 1)
+					case 's', 'd':
+						attemptsOf(handle, "another", 1)
+					case 'o':
+						attemptsOf(other, "another", 1)
+					}
+				}
+				runner, handler = late, hangs
+				assert.Equal(t, want, attemptsOf(handle, "m", 3), "%s, after %s", kind, before)
+			})
+		}
 	}
 }
 

@@ -134,12 +134,26 @@ func workOf(d time.Duration) func(context.Context) error {
 
 // consume gives messages to the README's Receiver until all are settled, or the time is over.
 func consume(messages int, lasting time.Duration, handle inboxtest.Handler) (acked, dead int) {
+	return consumer{workers: 16, attempts: 10}.consume(messages, lasting, handle)
+}
+
+type consumer struct {
+	workers, attempts int
+	group             func(*inboxtest.Delivery) string
+	gap               time.Duration // between the messages; 0 is a backlog
+}
+
+func (c consumer) consume(messages int, lasting time.Duration, handle inboxtest.Handler) (acked, dead int) {
 	ctx, cancel := context.WithTimeout(context.Background(), lasting)
 	defer cancel()
-	r := idem.Receiver[*inboxtest.Delivery]{Handle: handle, MaxAttempts: 10, Timeout: 10 * time.Second, HoldTimeout: forever, Logger: quiet}
+	r := idem.Receiver[*inboxtest.Delivery]{
+		Handle: handle, Group: c.group, MaxAttempts: c.attempts, Timeout: 10 * time.Second, HoldTimeout: forever, Logger: quiet,
+	}
+	began := time.Now()
 	var deliveries []*inboxtest.Delivery
-	_ = r.Consume(ctx, 16, func(context.Context) (*inboxtest.Delivery, error) { // the deliveries tell
-		if time.Sleep(time.Millisecond); len(deliveries) == messages {
+	_ = r.Consume(ctx, c.workers, func(context.Context) (*inboxtest.Delivery, error) { // the deliveries tell
+		sent := began.Add(time.Duration(len(deliveries)) * c.gap)
+		if time.Sleep(max(time.Millisecond, time.Until(sent))); len(deliveries) == messages {
 			return nil, io.EOF
 		}
 		d := &inboxtest.Delivery{ID: "m" + strconv.Itoa(len(deliveries))}
