@@ -25,8 +25,14 @@ func withoutID(ctx context.Context) context.Context { return context.WithValue(c
 // It is the same for every run, so the work passes it on as the idempotency key of a
 // call elsewhere. It is empty outside such work.
 //
-// In the handler of [Inbox], it is the ID of the message's claim. In that of [BatchInbox] it is empty, and a
-// [Guard] doesn't set it either. Those handlers pass on the message's id instead.
+// In the handler of [Inbox], it is made from the consumer's name, the message's id and the queue's name.
+// In the handler of [BatchInbox] it is empty, and a [Guard] doesn't set it either. Those handlers pass on
+// the message's id instead.
+//
+// If each tenant has an inbox in its own schema or database, add the tenant to every event's id that you
+// derive from IDFrom. Two tenants' messages with the same id have the same IDFrom, so the next service
+// would skip the second tenant's event as a duplicate. If the tenants share an account at a payment
+// provider, add the tenant to the provider's key too.
 func IDFrom(ctx context.Context) string {
 	id, ok := ctxvalue.Get[ID](ctx, idKey{})
 	if !ok {
@@ -55,10 +61,12 @@ func withMark(ctx context.Context) (context.Context, *mark) {
 	return context.WithValue(ctx, markKey{}, m), m
 }
 
-// Committed says that the work that ctx belongs to has committed something. Under
-// [ClaimFirst] such work doesn't run again if it fails after that. (If its process dies, it
-// does, unless KeepFailed is set.) Call it before the work returns. A transaction of
-// pgstore.Begin calls it when it commits.
+// Committed tells [ClaimFirst] not to run the current work again. Call it inside the work, with the work's
+// ctx, right after a step that must not be repeated. If the work then fails, ClaimFirst keeps the claim
+// instead of releasing it for a retry. A transaction of pgstore.Begin calls Committed when it commits.
+//
+// Committed writes nothing to the store. So if the process dies before the work returns, a retry still
+// runs the work again, unless KeepFailed is set.
 func Committed(ctx context.Context) {
 	m, _ := ctxvalue.Get[*mark](ctx, markKey{})
 	for ; m != nil; m = m.outer {
