@@ -59,6 +59,7 @@ var formats = map[string]struct {
 		`"payment.id": not a JSON object`: {message(`{"payment":{"id":"a"}`), message(`{}{}`), message(`{"payment":[1]}`)},
 		"a string or a number":            {message(`{"payment":{"id":true}}`), message(`{"payment":{"id":{}}}`)},
 		"gzip":                            {message("\x1f\x8b\x08\x00")},
+		"schema registry":                 {message("\x00\x00\x00\x00\x07{}"), message("\x00\x00\x01\x86\xa1\x02a")},
 		"UTF-16":                          {message("\xff\xfe{\x00}\x00"), message("\xfe\xff\x00{\x00}"), message("{\x00}\x00"), message("\x00{\x00}")},
 		// Decoding could make such ids equal.
 		"not valid Unicode": {message("{\"payment\":{\"id\":\"\xff\"}}"), message(`{"payment":{"id":"\ud800"}}`)},

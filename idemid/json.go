@@ -64,6 +64,8 @@ func explain(data []byte, err error) error {
 		return fmt.Errorf("the body is compressed with gzip; decompress it in a Func of your own: %w", err)
 	case hasPrefix(data, "\xff\xfe"), hasPrefix(data, "\xfe\xff"), hasPrefix(data, "{\x00"), hasPrefix(data, "\x00{"):
 		return fmt.Errorf("the body is UTF-16, but must be UTF-8: %w", err)
+	case hasPrefix(data, "\x00") && len(data) >= 5: // a zero byte, and four with the schema's id
+		return fmt.Errorf("the body seems to begin with a schema registry's five bytes; remove them, or decode the body, in a Func of your own: %w", err)
 	}
 	return err
 }
