@@ -26,6 +26,7 @@ PostgreSQL, the outbox's sequence is checked only for a user who may read it, su
 
 It warns of commits that don't wait for the disk: synchronous_commit and fsync on PostgreSQL, and
 innodb_flush_log_at_trx_commit and sync_binlog on MySQL. It doesn't check that on SQLite or Vitess.
+It also warns of PostgreSQL's plan_cache_mode=force_generic_plan, which slows the relay.
 It can't see a setting that the service makes in its own code.
 
 An error gives the exit code 4, and warnings alone give 0. Missing tables of one part are only a

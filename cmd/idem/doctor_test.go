@@ -270,3 +270,11 @@ func TestDoctorChecksRedis(t *testing.T) {
 	replica := startRedis(t, "--replicaof", "127.0.0.1", strings.TrimPrefix(client.Options().Addr, "127.0.0.1:"))
 	requireFindings(t, shell{env: []string{"IDEM_STORE=redis://" + replica.Options().Addr}}, "claims error read-only", "claims warning setting")
 }
+
+func TestDoctorFindsForcedGenericPlans(t *testing.T) {
+	t.Parallel()
+	d := newPostgres(t).migrated(t)
+	requireFindings(t, d.withParam(t, "plan_cache_mode=force_custom_plan"))
+	forced := d.withParam(t, "plan_cache_mode=force_generic_plan")
+	require.Contains(t, requireFindings(t, forced, "outbox warning setting"), "plan_cache_mode is force_generic_plan")
+}

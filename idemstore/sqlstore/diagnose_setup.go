@@ -106,6 +106,13 @@ var setupChecks = []setupCheck{galeraCheck, {
 	problem: "binlog_format is %s, with which the server refuses to delete expired claims",
 	fix:     "set binlog_format to ROW or MIXED",
 }, {
+	kind:   idemstore.FindingSetting,
+	tables: []string{messagesTable.name},
+	queries: map[string]string{"PostgreSQL": `SELECT current_setting('plan_cache_mode'), false
+		WHERE current_setting('plan_cache_mode') = 'force_generic_plan'`},
+	problem: "plan_cache_mode is %s, which makes the relay's queries slow, so messages are published late",
+	fix:     "set plan_cache_mode to auto for the relay, in its URL or with ALTER ROLE",
+}, {
 	kind:   idemstore.FindingExpired,
 	tables: []string{claimsTable.name},
 	// The bound ends the scan before the index entries of the claims that were deleted since.
