@@ -59,6 +59,18 @@ func (d *Delivery) Header(name string) string {
 // System returns "rabbitmq", for metrics.
 func (d *Delivery) System() string { return "rabbitmq" }
 
+// SentAt returns the message's property Timestamp, for [idem.Event.SentAt]. It is zero unless the
+// producer sets that property. A [Publisher] sets none by default; the example shows a hook that does.
+//
+// SentAt is also zero if the message has the header x-death or x-delay. Such a message has waited on
+// purpose, in a retry queue or a delayed exchange, so its age doesn't mean that the consumer is behind.
+func (d *Delivery) SentAt() time.Time {
+	if d.msg.Headers[deathsHeader] != nil || d.msg.Headers["x-delay"] != nil {
+		return time.Time{}
+	}
+	return d.msg.Timestamp
+}
+
 // Ack tells the broker that the message is handled. RabbitMQ doesn't confirm that: if the
 // connection breaks now, the message comes again, and is skipped.
 func (d *Delivery) Ack(context.Context) error { return d.settle(idem.Ack, false) }

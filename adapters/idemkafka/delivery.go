@@ -112,6 +112,10 @@ func (d *Delivery) ConsumerGroup() string { return d.source.group }
 // System returns "kafka", for metrics and traces.
 func (d *Delivery) System() string { return "kafka" }
 
+// SentAt returns the record's timestamp, for [idem.Event.SentAt]. The producer chooses that time,
+// unless the topic has message.timestamp.type=LogAppendTime.
+func (d *Delivery) SentAt() time.Time { return d.record.Timestamp }
+
 // Header returns the value of a header, or "" if [Delivery.Record] doesn't have it.
 func (d *Delivery) Header(name string) string {
 	if name == adapter.FirstIDHeader {

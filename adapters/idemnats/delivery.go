@@ -78,6 +78,9 @@ func (d *Delivery) Msg() jetstream.Msg { return message{d} }
 // System returns "nats", for metrics and traces.
 func (d *Delivery) System() string { return "nats" }
 
+// SentAt returns when the stream stored the message, for [idem.Event.SentAt].
+func (d *Delivery) SentAt() time.Time { return d.meta.Timestamp }
+
 // ConsumerGroup returns the name of the consumer, for traces.
 func (d *Delivery) ConsumerGroup() string { return d.source.consumerName }
 

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -62,6 +64,20 @@ func (d *Delivery) Header(name string) string { return Field(name)(d.msg) }
 
 // System returns "redis", for metrics.
 func (d *Delivery) System() string { return "redis" }
+
+// SentAt returns the time in the entry's id, for [idem.Event.SentAt]. That is when Redis added the
+// entry, unless the producer chooses its own ids.
+func (d *Delivery) SentAt() time.Time { return timeOfEntry(d.msg.ID) }
+
+// timeOfEntry reads the first part of an entry's id as a Unix time. It returns zero if that part is no int64.
+func timeOfEntry(id string) time.Time {
+	digits, _, _ := strings.Cut(id, "-")
+	milliseconds, err := strconv.ParseInt(digits, 10, 64)
+	if err != nil {
+		return time.Time{}
+	}
+	return time.UnixMilli(milliseconds)
+}
 
 // ConsumerGroup returns the name of the group, for traces.
 func (d *Delivery) ConsumerGroup() string { return d.source.group }

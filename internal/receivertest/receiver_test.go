@@ -484,6 +484,7 @@ type nothing struct {
 
 func (d *nothing) Identity() (Identity, error)        { return d.id, nil }
 func (*nothing) Lost() bool                           { return false }
+func (*nothing) SentAt() time.Time                    { return time.Now() }
 func (*nothing) Requeue(context.Context, error) error { return nil }
 func (d *nothing) Settled() Outcome                   { return d.outcome }
 func (d *nothing) Ack(context.Context) error          { d.outcome = Ack; return nil }
