@@ -185,7 +185,7 @@ func (b *batch) report(ctx context.Context) {
 
 	defer time.AfterFunc(stallAfter, func() { r.stall("Observe") }).Stop()
 	for _, e := range b.events {
-		r.report(ctx, e)
+		r.observe(ctx, e)
 	}
 	b.events = nil // a locked row must not keep all the bodies in memory
 }

@@ -13,7 +13,8 @@ import (
 // logInterval bounds the log lines of each kind of failure that repeats.
 const logInterval = 30 * time.Second
 
-func (r *relayRun) report(ctx context.Context, e Event) {
+// observe logs an attempt that has failed, and calls Observe for every attempt.
+func (r *relayRun) observe(ctx context.Context, e Event) {
 	switch {
 	case e.Result == Parked:
 		r.logEvent(ctx, slog.LevelError, "idemoutbox: a message is parked; its key waits until it is retried or discarded", e)
@@ -26,8 +27,8 @@ func (r *relayRun) report(ctx context.Context, e Event) {
 }
 
 func (r *relayRun) logEvent(ctx context.Context, level slog.Level, text string, e Event) {
-	r.log(ctx, level, text, "seq", e.Seq, "id", e.Message.ID, "topic", e.Message.Topic, "key", e.Message.Key,
-		"attempt", e.Attempt, "error", e.Err)
+	r.log(ctx, level, text, e.Message.withTraceparent("seq", e.Seq, "id", e.Message.ID, "topic", e.Message.Topic, "key", e.Message.Key,
+		"attempt", e.Attempt, "error", e.Err)...)
 }
 
 func (r *relayRun) logStoreError(ctx context.Context, err error) {

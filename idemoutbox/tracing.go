@@ -34,6 +34,17 @@ func (m *Message) dropTracingHeader() bool {
 	return false
 }
 
+// withTraceparent adds the header traceparent, if m has one, to the attributes of a log line. A message
+// that isn't published has no span with its id, so only that line connects it to its trace.
+func (m *Message) withTraceparent(args ...any) []any {
+	for name, value := range m.Headers {
+		if strings.EqualFold(name, "traceparent") {
+			return append(args, "traceparent", logging.ShortID(value))
+		}
+	}
+	return args
+}
+
 var enqueueTracingLog backoff.Throttle
 
 // fit validates m, and drops as many tracing headers as that takes.
@@ -70,7 +81,7 @@ func (r *relayRun) publish(ctx context.Context, msgs []Message) []error {
 	for n, err := range r.publish(ctx, again) {
 		i := indexes[n]
 		if err == nil && r.tracingLog.Allow(logInterval) {
-			r.log(ctx, slog.LevelWarn, droppedTracing, "id", msgs[i].ID, "topic", msgs[i].Topic, "error", results[i])
+			r.log(ctx, slog.LevelWarn, droppedTracing, msgs[i].withTraceparent("id", msgs[i].ID, "topic", msgs[i].Topic, "error", results[i])...)
 		}
 		results[i] = err
 	}

@@ -56,6 +56,7 @@ func TestTheRelayDropsTracingHeadersThatTheBrokerRefuses(t *testing.T) {
 			assert.Equal(t, tries[:want.tries], tried)
 			assert.ElementsMatch(t, []string{"b1 published 1", want.event}, h.observed())
 			assert.Equal(t, want.warnings, h.logged("tracing headers"))
+			assert.Len(t, h.log.Lines("tracing headers", "traceparent=1"), want.warnings)
 			assert.Len(t, headers, 4)
 		})
 	}
@@ -75,4 +76,19 @@ func TestAnOutageCostsNoTracingHeader(t *testing.T) {
 		})})
 		assert.Equal(t, "a1", h.after(time.Minute))
 	})
+}
+
+func TestTheLineAboutAFailedMessageHasItsTraceparent(t *testing.T) {
+	for _, err := range []error{errDown, Permanent(errDown)} {
+		for header, want := range map[string]int{"traceparent": 1, "Traceparent": 1, "baggage": 0} {
+			simulate(t, func(t *testing.T, h *harness) {
+				h.enqueue("a1")
+				h.rows[0].Message.Headers = map[string]string{header: "00-ab"}
+				h.start(Relay{Publisher: h.broker(func(context.Context, Message) error { return err })})
+				h.after(time.Second)
+				assert.Equal(t, 1, h.logged("id=a1"))
+				assert.Equal(t, want, h.logged("traceparent=00-ab"), header)
+			})
+		}
+	}
 }
