@@ -75,6 +75,18 @@ groups:
           action: Look at the length of the queue. If runs have become slower, find out why. Otherwise add workers or replicas.
           runbook_url: https://github.com/idem-go/idem/blob/main/docs/runbook.md#what-is-stuck
 
+      - alert: IdemConsumerBehind
+        # This needs the time at which a message was sent. Kafka, JetStream and Redis have it, and RabbitMQ does if the
+        # publisher sets a timestamp. If producers backdate their messages, or a consumer delays them on purpose, the
+        # alert is false. To leave such a queue out, write idem_message_age_seconds_bucket{messaging_destination_name!="orders"}.
+        expr: histogram_quantile(0.99, sum by (job, messaging_destination_name, le) (rate(idem_message_age_seconds_bucket[5m]))) > 10 * 60
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: For 20 minutes, messages of {{ $labels.messaging_destination_name }} have been over 10 minutes old when their handler starts.
+          action: If the workers are busy, add workers or replicas. If they are idle, let more messages run at once, with more partitions or groups, or a higher prefetch or MaxAckPending.
+          runbook_url: https://github.com/idem-go/idem/blob/main/docs/runbook.md#what-is-stuck
+
       - alert: IdemNotConsuming
         expr: idem_receiver_consuming == 0
         for: 2m

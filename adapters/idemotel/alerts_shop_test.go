@@ -43,6 +43,9 @@ var noLog = slog.New(slog.DiscardHandler)
 type conditions struct {
 	idle          bool
 	id            func(n int) string // of the nth message or request
+	sentAt        func() time.Time   // of a message; nil means time.Now
+	redelivered   bool               // each message arrives as a redelivery
+	group         string             // of all messages
 	handlerTime   time.Duration
 	handlerErr    error
 	status        int           // of the endpoint's handler
@@ -60,7 +63,7 @@ type shop struct {
 	parts    []part
 	database database
 	now      atomic.Pointer[conditions]
-	queues   map[string]chan string // of ids, by the name of their part
+	queues   map[string]chan delivery // by the name of their part
 	sent     int
 	replicas map[string]*replica // by their address
 	samples  samples
@@ -88,12 +91,12 @@ func openShop(t *testing.T, parts []part) *shop {
 	threads := runtime.GOMAXPROCS(1)
 	t.Cleanup(func() { runtime.GOMAXPROCS(threads) })
 
-	s := &shop{t: t, parts: parts, queues: map[string]chan string{}, replicas: map[string]*replica{}}
+	s := &shop{t: t, parts: parts, queues: map[string]chan delivery{}, replicas: map[string]*replica{}}
 	s.database = database{Store: idemstore.NewMemory(), db: idemtest.NewDB(), shop: s}
 	s.samples = samples{epoch: time.Now(), values: map[string][]string{}}
 	s.set(conditions{})
 	for _, p := range parts {
-		s.queues[p.name] = make(chan string, 10_000)
+		s.queues[p.name] = make(chan delivery, 10_000)
 	}
 	s.start("a")
 	s.start("b")
@@ -109,8 +112,13 @@ func openShop(t *testing.T, parts []part) *shop {
 func (s *shop) set(c conditions) { s.now.Store(&c) }
 
 func (s *shop) send(id string) {
+	now := s.now.Load()
+	d := delivery{id: id, sentAt: time.Now(), redelivered: now.redelivered}
+	if now.sentAt != nil {
+		d.sentAt = now.sentAt()
+	}
 	for _, queue := range s.queues {
-		queue <- id
+		queue <- d
 	}
 }
 
@@ -209,14 +217,20 @@ type order struct {
 
 func (o *order) Identity() (idem.Identity, error) { return idem.IDAt(o.id, o.queue), nil }
 
+func (o *order) Group() string { return o.shop.now.Load().group }
+
+func (o *order) redeliver() {
+	o.shop.queues[o.queue] <- delivery{id: o.id, sentAt: o.sentAt, redelivered: true}
+}
+
 func (o *order) Requeue(ctx context.Context, cause error) error {
-	o.shop.queues[o.queue] <- o.id
+	o.redeliver()
 	return o.delivery.Requeue(ctx, cause)
 }
 
 // postpone is like Postpone on SQS and JetStream, which the Receiver sees as a requeue.
 func (o *order) postpone(ctx context.Context, delay time.Duration) error {
-	time.AfterFunc(delay, func() { o.shop.queues[o.queue] <- o.id })
+	time.AfterFunc(delay, o.redeliver)
 	return o.delivery.Requeue(ctx, nil)
 }
 
@@ -261,8 +275,8 @@ func (r *replica) forEach(queue string, handle func(id string)) {
 	r.running.Go(func() {
 		for {
 			select {
-			case id := <-r.queues[queue]:
-				r.running.Go(func() { handle(id) })
+			case d := <-r.queues[queue]:
+				r.running.Go(func() { handle(d.id) })
 			case <-r.ctx.Done():
 				return
 			}
@@ -295,8 +309,8 @@ func (r *replica) consume(queue string, receiver *idem.Receiver[*order]) {
 			}
 			link.Up(ctx)
 			select {
-			case id := <-r.queues[queue]:
-				return &order{delivery{id: id}, r.shop, queue}, nil
+			case d := <-r.queues[queue]:
+				return &order{d, r.shop, queue}, nil
 			case <-ctx.Done():
 				return nil, ctx.Err()
 			}

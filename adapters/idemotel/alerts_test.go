@@ -48,6 +48,12 @@ var days = []day{
 	{"a failover and its failback", only(endpoint), nil, repeat(2, 9*time.Minute, briefly(conditions{databaseErr: errBroken})), 20, ""},
 	{"two failures of a quiet endpoint", only(endpoint), failOnce, repeat(2, 4*time.Minute, sell(1)), 15, ""},
 	{"a backlog of ten minutes", consumers, nil, sell(280), 40, ""},
+	{"messages without a time", only(inbox), nil, with(conditions{sentAt: fixed(time.Time{})}), 25, ""},
+	{"a counter in place of a time", only(inbox), nil, with(conditions{sentAt: fixed(time.UnixMilli(4711))}), 25, ""},
+	{"a producer's clock is behind", only(inbox), nil, with(conditions{sentAt: ago(3 * time.Minute)}), 25, ""},
+	{"a producer's clock is ahead", only(inbox), nil, with(conditions{sentAt: ago(-3 * time.Minute)}), 25, ""},
+	{"messages that were postponed for an hour", only(inbox), nil, with(conditions{sentAt: ago(time.Hour), redelivered: true}), 25, ""},
+	{"a redrive of old dead letters", only(inbox), nil, redrive, 30, ""},
 	{"a long replay", only(inbox), nil, with(conditions{id: replayed, databaseDelay: handlerTime}), 15, ""},
 	{"a replay under a shared guard", only(sharedGuard), nil, with(conditions{id: replayed}), 10, ""},
 	{"a short outage beside a postponed message", only(inbox), send("postponed"), briefly(conditions{databaseErr: errBroken}), 15, ""},
@@ -65,6 +71,7 @@ var days = []day{
 	{"one message fails forever", only(inbox), nil, send("transient"), 15, "IdemMessageKeepsFailing"},
 	{"the dead-letter queue is deleted", only(inbox), with(conditions{rejectErr: errBroken}), send("malformed"), 15, "IdemMessageKeepsFailing"},
 	{"the consumer falls behind", only(inbox), nil, with(conditions{handlerTime: time.Minute}), 45, "IdemWorkersBusy"},
+	{"the consumer falls behind with idle workers", only(inbox), nil, oneSlowPartition, 40, "IdemConsumerBehind"},
 	{"one handler hangs", only(inbox), nil, send("hangs"), 15, "IdemHandlerHangs"},
 	{"all handlers hang", only(inbox), nil, with(conditions{handlerTime: time.Hour}), 15, "IdemHandlerHangs IdemReceiverStuck"},
 	{"a loop's handlers hang", only(ownLoop), nil, with(conditions{handlerTime: time.Hour}), 15, "IdemStuck"},
@@ -122,6 +129,20 @@ func failOnce(s *shop) {
 	s.stop("b")
 	s.set(conditions{idle: true, status: http.StatusInternalServerError})
 	s.sell(1)
+}
+
+// oneSlowPartition keeps one worker busy. It handles a quarter of the orders, and so falls 45 seconds
+// further behind each minute.
+func oneSlowPartition(s *shop) {
+	s.stop("b")
+	s.set(conditions{group: "partition 0", handlerTime: 4 * orderEvery})
+}
+
+// redrive sends a backlog of messages that have kept their timestamps, as dead letters do on RabbitMQ.
+func redrive(s *shop) {
+	s.set(conditions{sentAt: ago(48 * time.Hour)})
+	s.sell(280)
+	s.set(conditions{})
 }
 
 func deploy(s *shop) {
@@ -189,7 +210,19 @@ func TestAlertsWithOneLateSampleAMinute(t *testing.T) {
 		{"a short outage", only(inbox, endpoint), nil, briefly(conditions{databaseErr: errBroken}), 10, ""},
 		{"a long replay", only(inbox), nil, with(conditions{id: replayed, databaseDelay: handlerTime}), 15, ""},
 		{"the database is down", only(inbox, endpoint), nil, with(conditions{databaseErr: errBroken}), 10, "IdemMessagesFail IdemRequestsUnclear"},
+		{"the consumer falls behind with idle workers", only(inbox), nil, oneSlowPartition, 40, "IdemConsumerBehind"},
 	}, (*samples).checkPushed)
+}
+
+func TestAQueueWithBackdatedMessagesCanBeLeftOut(t *testing.T) {
+	rules := readDoc(t, "../../docs/alerts.yaml")
+	advised := findAll(t, `# .*(idem_message_age_seconds_bucket{.*})`, rules)[0]
+	rules = strings.Replace(rules, "idem_message_age_seconds_bucket[", advised+"[", 1)
+	backdated := with(conditions{sentAt: ago(time.Hour)})
+	play(t, []day{
+		{"that queue", only(part{"orders", inbox.start}), nil, backdated, 25, ""},
+		{"another queue", only(inbox), nil, backdated, 25, "IdemConsumerBehind"},
+	}, func(s *samples, t *testing.T, queries ...query) { s.checkRules(t, rules, time.Minute, queries) })
 }
 
 func TestEachRangeHoldsTwoSamplesEvenIfTheNewestIsLate(t *testing.T) {

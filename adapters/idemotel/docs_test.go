@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -25,7 +26,7 @@ func allMetrics(t *testing.T) string {
 	require.NoError(t, idemotel.WatchOutbox(ctx, new(fixedOutbox)))
 	idemotel.ObserveRelay()(ctx, idemoutbox.Event{Result: idemoutbox.Published})
 	for _, system := range []string{"", "rabbitmq"} {
-		idemotel.Observe()(ctx, idem.Event{Result: idem.Handled, System: system, Name: "orders", Reason: "duplicate", Duration: time.Second})
+		idemotel.Observe()(ctx, idem.Event{Result: idem.Handled, System: system, Name: "orders", Reason: "duplicate", Duration: time.Second, SentAt: time.Now()})
 	}
 	return scrape()
 }
@@ -48,12 +49,27 @@ func findAll(t *testing.T, pattern, text string) (found []string) {
 	return found
 }
 
+// missing returns the names that aren't among the known ones, so that a failure prints only those.
+func missing(names, known []string) []string {
+	distinct := slices.Compact(slices.Sorted(slices.Values(names)))
+	return slices.DeleteFunc(distinct, func(name string) bool { return slices.Contains(known, name) })
+}
+
 func TestDashboardAndAlertsUseOnlyNamesThatExist(t *testing.T) {
 	const name = `\b((?:idem|messaging|http)_\w+)`
 	exported := findAll(t, name, allMetrics(t))
 	dashboard := readDoc(t, "../../docs/grafana.json")
 	require.True(t, json.Valid([]byte(dashboard)))
-	require.Subset(t, exported, findAll(t, name, dashboard+readDoc(t, "../../docs/alerts.yaml")))
+	used := findAll(t, name, dashboard+readDoc(t, "../../docs/alerts.yaml"))
+	require.Empty(t, missing(used, exported), "idemotel exports no such metrics or labels")
+}
+
+func TestEachPanelHasTheOptionsThatGrafanaRequires(t *testing.T) {
+	dashboard := readDoc(t, "../../docs/grafana.json")
+	panels := len(findAll(t, `"type": "(timeseries)"`, dashboard))
+	for _, option := range []string{"displayMode", "placement", "showLegend", "calcs", "sort"} {
+		require.Equal(t, panels, strings.Count(dashboard, `"`+option+`":`), "panels with %s", option)
+	}
 }
 
 func TestREADMEListsEveryMetric(t *testing.T) {
@@ -74,6 +90,7 @@ func TestEachAlertLeadsToItsCure(t *testing.T) {
 		name, _, _ := strings.Cut(rule, "\n")
 		require.Regexp(t, `labels: {severity: (critical|warning)}`, rule)
 		anchor := findAll(t, `runbook_url: https://github.com/idem-go/idem/blob/main/docs/runbook.md#(\S+)`, rule)[0]
-		require.Contains(t, sections[anchor], "`"+name+"`", "the runbook's section #%s", anchor)
+		named := findAll(t, "`(Idem\\w+)`", sections[anchor])
+		require.Contains(t, named, name, "the alerts in the runbook's section #%s", anchor)
 	}
 }

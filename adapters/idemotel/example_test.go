@@ -7,6 +7,8 @@ import (
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemotel"
+	"github.com/idem-go/idem/idemstore"
+	"github.com/idem-go/idem/idemtest"
 )
 
 func Example() {
@@ -28,4 +30,13 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
+}
+
+// Trace goes around the inbox, so that the span includes the commit.
+func ExampleTrace() {
+	runner := idemtest.NewDB() // in a service, the InTx of your store
+	receiver := new(idem.Receiver[idem.Delivery])
+	handle := func(context.Context, idem.Delivery) error { return nil }
+
+	receiver.Handle = idemotel.Trace(idemstore.Inbox(runner, "billing", handle))
 }

@@ -35,6 +35,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/idem-go/idem"
 	"go.opentelemetry.io/otel"
@@ -45,6 +46,8 @@ import (
 
 const scope = "github.com/idem-go/idem/adapters/idemotel"
 
+const resultKey = attribute.Key("idem.result")
+
 // Observe returns a function for the field Observe of an [idem.Receiver] and of an
 // idemhttp.Policy. It records:
 //
@@ -52,6 +55,7 @@ const scope = "github.com/idem-go/idem/adapters/idemotel"
 //	idem.endpoint.duration      the same for the handler of an HTTP endpoint
 //	idem.results                what became of runs and deliveries, as idem.result and idem.reason
 //	idem.wait.duration          from the arrival to the first run, or to the result if there was none
+//	idem.message.age            the same from the sending, if the event has a SentAt
 //	idem.unidentified           messages that were handled without an id
 //
 // The queue is in messaging.destination.name, the name of an HTTP endpoint in http.route.
@@ -61,6 +65,8 @@ func Observe() func(context.Context, idem.Event) {
 		messages:  seconds(meter, "messaging.process.duration", "Duration of processing operation."),
 		endpoints: seconds(meter, "idem.endpoint.duration", "How long an HTTP endpoint ran."),
 		waits:     seconds(meter, "idem.wait.duration", "Time from the arrival to the first run, or to the result if there was none."),
+		ages: seconds(meter, "idem.message.age", "Time from the sending to the first run, or to the result if there was none.",
+			30, 60, 300, 600, 1800, 3600, 6*3600, 24*3600), // the alert IdemConsumerBehind needs the bound 600
 	}
 	o.results, _ = meter.Int64Counter("idem.results", metric.WithDescription("What became of runs, deliveries and requests."))
 	o.unidentified, _ = meter.Int64Counter("idem.unidentified", metric.WithDescription("Messages that were handled without an id."))
@@ -77,9 +83,9 @@ func seconds(meter metric.Meter, name, description string, longer ...float64) me
 
 // observer has the instruments of Observe.
 type observer struct {
-	messages, endpoints, waits metric.Float64Histogram
-	results, unidentified      metric.Int64Counter
-	known                      sync.Map // of *labels, by series
+	messages, endpoints, waits, ages metric.Float64Histogram
+	results, unidentified            metric.Int64Counter
+	known                            sync.Map // of *labels, by series
 }
 
 // series is the part of an event that becomes attributes. Each field has few values.
@@ -93,21 +99,40 @@ type labels struct{ run, result metric.MeasurementOption }
 
 func (o *observer) observe(ctx context.Context, e idem.Event) {
 	l := o.labels(e)
-	if e.Duration > 0 { // there was a run
+	var (
+		isRequest   = e.System == "" // only a message has a broker
+		endsARun    = e.Duration > 0
+		beforeRetry = e.Attempt <= 1 // the wait for a later run includes backoffs
+	)
+	if endsARun {
 		runs := o.messages
-		if e.System == "" {
+		if isRequest {
 			runs = o.endpoints
 		}
 		runs.Record(ctx, e.Duration.Seconds(), l.run)
 	}
-	if e.Attempt <= 1 {
+	if beforeRetry {
 		o.waits.Record(ctx, e.Waited.Seconds(), l.result)
+		if age, known := ageOf(e); known {
+			o.ages.Record(ctx, age.Seconds(), l.result)
+		}
 	}
 	result := []metric.AddOption{l.result} // one allocation for both counters
 	o.results.Add(ctx, 1, result...)
-	if e.ID == "" && e.System != "" && e.Result == idem.Handled {
+	if e.ID == "" && !isRequest && e.Result == idem.Handled {
 		o.unidentified.Add(ctx, 1, result...)
 	}
+}
+
+// ageOf returns how old a message was when its run began. An event doesn't have that moment, so ageOf
+// counts back from now, and the result includes the time of the ack. If the sender's clock is ahead, it is 0.
+func ageOf(e idem.Event) (age time.Duration, known bool) {
+	mayFollowBackoff := e.Result == idem.Returned && e.Attempt > 0
+	if e.SentAt.IsZero() || mayFollowBackoff {
+		return 0, false
+	}
+	began := time.Now().Add(-e.Duration)
+	return max(began.Sub(e.SentAt), 0), true
 }
 
 // labels keeps those of events without an error: to make them takes longer than all else.
@@ -125,10 +150,10 @@ func (o *observer) labels(e idem.Event) *labels {
 
 func newLabels(s series, failure error) *labels {
 	run := []attribute.KeyValue{semconv.HTTPRoute(valid(s.name))}
-	if s.system != "" {
+	if isMessage := s.system != ""; isMessage {
 		run = []attribute.KeyValue{semconv.MessagingSystemKey.String(s.system), semconv.MessagingDestinationName(valid(s.name)), process}
 	}
-	result := append(slices.Clone(run), attribute.String("idem.result", s.result.String()))
+	result := append(slices.Clone(run), resultKey.String(s.result.String()))
 	if s.reason != "" {
 		result = append(result, attribute.String("idem.reason", s.reason))
 	}

@@ -33,6 +33,8 @@ type delivery struct {
 	id, traceparent string
 	group           string
 	headers         map[string]string
+	sentAt          time.Time
+	redelivered     bool
 	settled         idem.Outcome
 }
 
@@ -43,6 +45,8 @@ func (d *delivery) Reject(context.Context, error) error  { d.settled = idem.Reje
 func (d *delivery) Settled() idem.Outcome                { return d.settled }
 func (d *delivery) Lost() bool                           { return false }
 func (d *delivery) System() string                       { return "rabbitmq" }
+func (d *delivery) SentAt() time.Time                    { return d.sentAt }
+func (d *delivery) Redelivered() bool                    { return d.redelivered }
 
 func (d *delivery) Header(name string) string {
 	if name == "traceparent" && d.traceparent != "" {

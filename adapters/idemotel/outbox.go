@@ -68,7 +68,7 @@ func ObserveRelay() func(context.Context, idemoutbox.Event) {
 		30, 60, 120, 300, 600, 1800, 3600) // an event waits out an outage of its broker
 	return func(ctx context.Context, e idemoutbox.Event) {
 		name := attribute.String(outboxNameKey, valid(e.Outbox))
-		results.Add(ctx, 1, metric.WithAttributes(name, attribute.String("idem.result", e.Result.String())))
+		results.Add(ctx, 1, metric.WithAttributes(name, resultKey.String(e.Result.String())))
 		if e.Result == idemoutbox.Published {
 			delays.Record(ctx, e.Age.Seconds(), metric.WithAttributes(name))
 		}
@@ -77,6 +77,11 @@ func ObserveRelay() func(context.Context, idemoutbox.Event) {
 
 // TraceHeaders returns the headers that carry the trace of ctx, by the global propagator. Pass it
 // to [idemoutbox.WithHeaders], and the consumer's [Trace] continues the trace of Enqueue.
+//
+// Don't use that option in the handler of a batch. That handler's context belongs to the batch's first
+// message, so all events would get that one message's trace and baggage. Give the handler a second
+// Outbox of the same name without the option, and copy each message's headers to its events, as the
+// example does. Endpoints and other handlers keep the first Outbox, and one relay serves both.
 func TraceHeaders(ctx context.Context) map[string]string {
 	carrier := propagation.MapCarrier{}
 	otel.GetTextMapPropagator().Inject(ctx, carrier)

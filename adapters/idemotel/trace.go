@@ -24,9 +24,17 @@ var (
 
 // Trace returns a handler that calls handle in a span for each run, a child of the publisher's.
 // For that both programs must call otel.SetTextMapPropagator, and the publisher write its headers.
+// The header may be spelled traceparent, Traceparent or TRACEPARENT.
 //
-// The header may be spelled traceparent, Traceparent or TRACEPARENT. A duplicate that the guard
-// skips has no run, and so no span.
+// With an inbox, put Trace on the outside:
+//
+//	receiver.Handle = idemotel.Trace(idemstore.Inbox(runner, "billing", handle))
+//
+// The inbox commits after handle has returned. A span inside the inbox would have ended by then, and
+// would show a success even if the commit fails.
+//
+// The span of a duplicate that the inbox skips has the attribute idem.result, with the value "skipped".
+// A duplicate that the guard skips has no run, and so no span.
 //
 // A span has messaging.system, messaging.destination.name and messaging.message.id, and
 // messaging.consumer.group.name where the adapter names a group. Bytes that aren't UTF-8 are
@@ -104,6 +112,8 @@ func end(span trace.Span, err error, panicked any) {
 	if hasFailed(err) {
 		span.SetAttributes(errorType(err))
 		span.SetStatus(codes.Error, valid(err.Error()))
+	} else if outcome.IsDuplicate[idem.Outcome](err) {
+		span.SetAttributes(resultKey.String(idem.Skipped.String()))
 	}
 	if panicked == nil {
 		span.End()

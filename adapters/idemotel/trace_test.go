@@ -53,6 +53,16 @@ func TestAnAckIsNoError(t *testing.T) {
 	}
 }
 
+func TestOnlyTheSpanOfADuplicateIsSkipped(t *testing.T) {
+	for err, want := range map[error]string{
+		fmt.Errorf("billing: %w", idem.ErrDuplicate): "skipped",
+		errors.Join(idem.ErrDuplicate, errBroken):    "",
+		idem.WithOutcome(nil, idem.Ack):              "",
+	} {
+		require.Equal(t, want, valueOf(spanOf(t, &delivery{}, returns(err)).Attributes(), "idem.result"), err)
+	}
+}
+
 func TestErrorTypeIsThatOfTheCause(t *testing.T) {
 	cause := &fs.PathError{Err: errBroken}
 	for err, want := range map[error]string{
