@@ -181,6 +181,38 @@ func ExampleReceiver() {
 	// charged payment-2
 }
 
+// Observe learns of a message that is given up, once its last attempt has failed.
+func ExampleReceiver_givenUp() {
+	notify := func(_ context.Context, queue, id string, cause error) error {
+		_, err := fmt.Println(queue, id, cause)
+		return err
+	}
+	receiver := &idem.Receiver[*idem.AutoAck[Payment]]{
+		Handle:      func(context.Context, *idem.AutoAck[Payment]) error { return errMalformed },
+		MaxAttempts: 2,
+		Logger:      slog.New(slog.DiscardHandler),
+	}
+	receiver.Observe = func(ctx context.Context, e idem.Event) {
+		if e.Result != idem.Rejected {
+			return
+		}
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second) // a shutdown can end ctx
+		defer cancel()
+		if err := notify(ctx, e.Name, e.ID, e.Err); err != nil {
+			slog.ErrorContext(ctx, "can't report a dead letter", "id", e.ID, "error", err)
+		}
+	}
+
+	payments := make(chan Payment, 1)
+	payments <- Payment{ID: "payment-1"}
+	close(payments)
+	next := idem.FromChannel(payments, func(p Payment) idem.Identity { return idem.IDAt(p.ID, "payments") })
+	if err := receiver.Consume(context.Background(), 1, next); err != nil {
+		log.Fatal(err)
+	}
+	// Output: payments payment-1 the order is malformed
+}
+
 // A Receiver that hasn't started is alive, but not ready.
 func ExampleReceiver_Status() {
 	receiver := new(idem.Receiver[*idem.AutoAck[Payment]])

@@ -50,6 +50,7 @@ func (b *billing) handle(ctx context.Context, d *idemamqp.Delivery) error {
 
 // eventID returns an id that stays the same if the message is replayed after a restore, so that
 // the next service skips the repeated event. Each event of a message needs its own name.
+// If tenants can use the same message ids, put the tenant into the name.
 func eventID(ctx context.Context, name string) string {
 	if id := idemstore.IDFrom(ctx); id != "" {
 		return id + "-" + name

@@ -18,13 +18,11 @@ import (
 	"github.com/idem-go/idem/idemstore/pgstore"
 )
 
-// This is the code of docs/recipes.md, and of Once in docs/inbox.md, which recipes_test.go runs.
+// This is the code of docs/recipes.md and providers.md, and of Once in docs/inbox.md, which recipes_test.go runs.
 
 type Handler = func(context.Context, *Delivery) error
 
 type Charge struct{ Status, Receipt string } // Status is "paid" or "declined"
-
-var errNotSent = idem.Transient(errors.New("the request wasn't sent"))
 
 type checkout struct {
 	pool   *pgxpool.Pool
@@ -32,22 +30,17 @@ type checkout struct {
 	charge func(ctx context.Context, key string, o Order) (Charge, error)
 }
 
+func chargeID(o Order) idemstore.ID { return idemstore.NewID("charge", o.Tenant, o.Payment) }
+
 func (c *checkout) handle(ctx context.Context, d *Delivery) error {
-	claim := idemstore.Claim{ID: idemstore.NewID("charge", d.Order.Tenant, d.Order.Payment), Fingerprint: fingerprint(d)}
+	claim := idemstore.Claim{ID: chargeID(d.Order), Fingerprint: fingerprint(d)}
 	charge, err := idemstore.Once(ctx, c.calls, claim, 7*24*time.Hour, func(ctx context.Context) (Charge, error) {
-		ctx, cancel := context.WithTimeout(ctx, 8*time.Second) // KeepFailed drops Receiver.Timeout
+		ctx, cancel := context.WithTimeout(ctx, 8*time.Second) // a little less than Receiver.Timeout
 		defer cancel()
 		return c.charge(ctx, idemstore.IDFrom(ctx), d.Order)
 	})
 	switch {
-	case c.calls.KeepFailed && errors.Is(err, errNotSent): // so the retry may call
-		ctx := context.WithoutCancel(ctx)
-		failed, found, err := c.calls.Store.Lookup(ctx, claim.ID)
-		if found {
-			err = c.calls.Store.Release(ctx, failed.Claim) // Forget could remove a later call's claim
-		}
-		return errors.Join(errNotSent, err)
-	case errors.Is(err, idemstore.ErrUnavailable):
+	case errors.Is(err, idemstore.ErrUnavailable): // the store is down
 		return idem.Transient(err)
 	case errors.Is(err, idemstore.ErrNoResult):
 		charge.Status = "unknown" // the call was made, but a long outage has lost its result
@@ -63,6 +56,27 @@ func (c *checkout) inbox(callPool *pgxpool.Pool, opts ...pgstore.Option) Handler
 	c.calls = &idemstore.ClaimFirst{Store: pgstore.New(callPool, opts...), KeepFingerprint: true}
 	runner := pgstore.New(c.pool, opts...).InTx(pgx.TxOptions{})
 	return idemstore.Inbox(runner, "checkout", c.handle, idemstore.WithInboxFingerprint(fingerprint))
+}
+
+var errNotSent = idem.Transient(errors.New("the request wasn't sent"))
+
+func (c *checkout) handleWithoutKeys(ctx context.Context, d *Delivery) error {
+	if err := c.handle(ctx, d); !errors.Is(err, errNotSent) {
+		return err
+	}
+	// The provider got no request, so release the call's claim. The retry then calls again.
+	ctx = context.WithoutCancel(ctx)
+	failed, found, err := c.calls.Store.Lookup(ctx, chargeID(d.Order))
+	if found {
+		err = c.calls.Store.Release(ctx, failed.Claim) // Forget could remove a later call's claim
+	}
+	return errors.Join(errNotSent, err)
+}
+
+func (c *checkout) inboxWithoutKeys(callPool *pgxpool.Pool, opts ...pgstore.Option) Handler {
+	c.calls = &idemstore.ClaimFirst{Store: pgstore.New(callPool, opts...), KeepFingerprint: true, KeepFailed: true}
+	runner := pgstore.New(c.pool, opts...).InTx(pgx.TxOptions{})
+	return idemstore.Inbox(runner, "checkout", c.handleWithoutKeys, idemstore.WithInboxFingerprint(fingerprint))
 }
 
 func payOut(ctx context.Context, pay func(ctx context.Context, key string, cents int) error, amounts []int) error {
@@ -116,7 +130,35 @@ func refund(ctx context.Context, pool *pgxpool.Pool, runner idemstore.Runner, cu
 	})
 }
 
-func tenantInbox(pool *pgxpool.Pool, schema string, batches idem.BatchOptions) Handler {
+func tenantInbox(pool *pgxpool.Pool, schema string) Handler {
+	store := pgstore.New(pool, pgstore.WithSchema(schema))
+	events := store.Outbox("billing").Enqueuer(pool)
+	return idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", func(ctx context.Context, d *Delivery) error {
+		db := pgstore.DB(ctx, pool)
+		if _, err := db.Exec(ctx, "SET LOCAL search_path = "+pgx.Identifier{schema}.Sanitize()); err != nil {
+			return err
+		}
+		if err := writeBill(ctx, db, d.Order); err != nil {
+			return err
+		}
+		id := eventID(ctx, d.Order.Tenant+"-billed") // without the tenant, two tenants' events could share an id
+		return events.Enqueue(ctx, idemoutbox.Message{ID: id, Topic: "billed", Body: []byte(d.Order.Number)})
+	})
+}
+
+func writeBill(ctx context.Context, db pgstore.DBTX, o Order) error {
+	_, err := db.Exec(ctx, `INSERT INTO bills (tenant) VALUES ($1)`, o.Tenant)
+	return err
+}
+
+func eventID(ctx context.Context, name string) string {
+	if id := idemstore.IDFrom(ctx); id != "" {
+		return id + "-" + name
+	}
+	return "" // as in a batch: Enqueue makes a random id
+}
+
+func tenantBatchInbox(pool *pgxpool.Pool, schema string, batches idem.BatchOptions) Handler {
 	store := pgstore.New(pool, pgstore.WithSchema(schema))
 	events := store.Outbox("billing").Enqueuer(pool)
 	return idemstore.BatchInbox(store.InTx(pgx.TxOptions{}), "billing", func(ctx context.Context, batch []*Delivery) error {

@@ -2,12 +2,17 @@ package pgstore_test
 
 import (
 	"context"
+	"fmt"
+	"net/url"
 	"os"
 	"regexp"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem"
@@ -34,6 +39,32 @@ func (s *shop) handleOn(pool *pgxpool.Pool, statement string, args ...any) error
 		return err
 	})
 	return err
+}
+
+func TestREADMEsURLsServeAnInbox(t *testing.T) {
+	for host, lockTimeout := range map[string]string{"db": "4s", "pgbouncer": "0"} {
+		t.Run(host, func(t *testing.T) {
+			s := newShop(t)
+			address, err := url.Parse(testkit.Postgres.URL())
+			require.NoError(t, err)
+			_, address.RawQuery, _ = strings.Cut(printed(t, `postgres://app@`+host+`:\S+`), "?")
+			if host == "pgbouncer" { // only its address, since the settings must be the URL's
+				bounced := s.pool.Config()
+				pgtest.Bouncer(t)(bounced)
+				address.Host = fmt.Sprint("127.0.0.1:", bounced.ConnConfig.Port)
+			}
+			pool, err := pgxpool.New(t.Context(), address.String())
+			require.NoError(t, err)
+			defer pool.Close()
+			// On a busy machine, a connection can miss the URL's timeouts.
+			require.EventuallyWithT(t, func(c *assert.CollectT) {
+				require.NoError(c, pgstore.New(pool, pgstore.WithSchema(s.schema)).Migrate(t.Context()))
+				require.NoError(c, s.handleOn(pool, "INSERT INTO "+s.schema+".bills VALUES (current_setting($1))", "lock_timeout"))
+			}, testkit.Patience, 10*time.Millisecond)
+			require.Equal(t, 1, s.number("SELECT count(*) FROM bills WHERE tenant = $1", lockTimeout))
+			require.EqualValues(t, 20, pool.Config().MaxConns)
+		})
+	}
 }
 
 func TestREADMEsModeForPgBouncerTakesJSONAndOutlastsAMigration(t *testing.T) {

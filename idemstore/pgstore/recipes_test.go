@@ -117,8 +117,7 @@ func TestAProviderWithoutKeysIsCalledAgainOnlyIfNothingWasSent(t *testing.T) {
 			}
 			return Charge{Status: "paid"}, nil
 		}}
-		handle, d := c.inbox(pgtest.Pool(t, s.dsn), pgstore.WithSchema(s.schema)), deliver(Order{Number: number})
-		c.calls.KeepFailed = true
+		handle, d := c.inboxWithoutKeys(pgtest.Pool(t, s.dsn), pgstore.WithSchema(s.schema)), deliver(Order{Number: number})
 		require.True(t, idem.IsTransient(handle(t.Context(), d)))
 		if err := handle(t.Context(), d); number == "refused" {
 			assert.NoError(t, err)
@@ -156,9 +155,9 @@ func TestACallThatWasNotSentFreesOnlyItsOwnClaim(t *testing.T) {
 		}
 		return Charge{Status: "paid"}, nil
 	}}
-	handle, d := c.inbox(pgtest.Pool(t, s.dsn), pgstore.WithSchema(s.schema)), deliver(Order{Number: "1"})
+	handle, d := c.inboxWithoutKeys(pgtest.Pool(t, s.dsn), pgstore.WithSchema(s.schema)), deliver(Order{Number: "1"})
 	anotherPays := func() { require.NoError(t, c.handle(t.Context(), d)) }
-	c.calls.KeepFailed, c.calls.Store = true, repeatsDeletes{c.calls.Store, anotherPays}
+	c.calls.Store = repeatsDeletes{c.calls.Store, anotherPays}
 	assert.NotErrorIs(t, handle(t.Context(), d), idemstore.ErrKept, "the inbox would log that the work won't run again")
 	require.NoError(t, handle(t.Context(), d))
 	assert.Equal(t, 2, calls, "one that wasn't sent, and one payment")
@@ -312,7 +311,7 @@ func TestEachTenantGetsItsOwnRowsAndEvents(t *testing.T) {
 	for round, size := range []int{1, 50} {
 		inboxes := map[string]Handler{}
 		for _, s := range shops {
-			inboxes[s.schema] = tenantInbox(shops[0].pool, s.schema, idem.BatchOptions{Size: size, Concurrency: 2})
+			inboxes[s.schema] = tenantBatchInbox(shops[0].pool, s.schema, idem.BatchOptions{Size: size, Concurrency: 2})
 		}
 		consume(t, &idem.Receiver[*Delivery]{Handle: byTenant(inboxes), MaxAttempts: 1}, 4*size, messages+messages/10, func(n int) Order {
 			return Order{Number: fmt.Sprint(size, "/", n%messages/2), Tenant: shops[n%2].schema}
@@ -324,6 +323,48 @@ func TestEachTenantGetsItsOwnRowsAndEvents(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestTheNextServiceShipsTheOrdersOfTwoTenantsWithEqualIDs(t *testing.T) {
+	shipping := newShop(t)
+	ship := idemstore.Inbox(shipping.InTx(pgx.TxOptions{}), "shipping", func(ctx context.Context, d *Delivery) error {
+		return writeBill(ctx, pgstore.DB(ctx, shipping.pool), d.Order)
+	})
+	for _, s := range []*shop{newShop(t), newShop(t)} {
+		for range 2 { // the second round is a replay after a restore
+			consume(t, &idem.Receiver[*Delivery]{Handle: tenantInbox(shipping.pool, s.schema), MaxAttempts: 1}, 4, 20, func(n int) Order {
+				return Order{Number: fmt.Sprint(n), Tenant: s.schema}
+			})
+			require.Equal(t, 20, s.number("SELECT count(*) FROM bills"))
+			_, err := s.pool.Exec(t.Context(), "DELETE FROM bills; DELETE FROM idem_claims")
+			require.NoError(t, err)
+		}
+		var events []string
+		require.NoError(t, s.pool.QueryRow(t.Context(), "SELECT array_agg(id) FROM idem_outbox").Scan(&events))
+		consume(t, &idem.Receiver[*Delivery]{Handle: ship, MaxAttempts: 1}, 1, len(events), func(n int) Order { return Order{Number: events[n]} })
+	}
+	assert.Equal(t, 40, shipping.number("SELECT count(*) FROM bills"))
+}
+
+func TestTwoTenantsWithEqualIDsAreBothChargedOnOneAccount(t *testing.T) {
+	byOnce, byInbox := provider{}, provider{}
+	for _, s := range []*shop{newShop(t), newShop(t)} {
+		tenant := s.schema
+		d := deliver(Order{Number: "1", Tenant: tenant})
+		c := &checkout{pool: s.pool, charge: func(_ context.Context, key string, _ Order) (Charge, error) {
+			return byOnce.charge(key, "paid"), nil
+		}}
+		require.NoError(t, c.inbox(pgtest.Pool(t, s.dsn), pgstore.WithSchema(s.schema))(t.Context(), d))
+
+		calls := &idemstore.ClaimFirst{Store: s.Store, KeepFingerprint: true}
+		require.NoError(t, idemstore.Inbox(calls, "charges", func(ctx context.Context, _ *Delivery) error {
+			key := idemstore.IDFrom(ctx) + "-" + tenant
+			byInbox.charge(key, "paid")
+			return nil
+		}, idemstore.WithInboxFingerprint(fingerprint))(t.Context(), d))
+	}
+	assert.Len(t, byOnce, 2)
+	assert.Len(t, byInbox, 2)
 }
 
 func TestConcurrentDebitsAreAllCounted(t *testing.T) {

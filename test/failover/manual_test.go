@@ -23,6 +23,6 @@ func TestTheRowsHaveExactlyTheManualsSettings(t *testing.T) {
 		return byClient
 	}
 	require.Equal(t,
-		settings("../../docs/failover.md", `(?m)^\| (.+?) \| (?:none|(.+?)) \|.* \d+ \|$`),
+		settings("../../docs/failover.md", "(?m)^[|] ([^|]+) [|] (?:none|(`.+`)) [|]$"),
 		settings("failover_test.go", `(?m)^\t\{"(.+?)", \w+\((.*)\)\},$`))
 }

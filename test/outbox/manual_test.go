@@ -41,6 +41,7 @@ func (b biller) handle(ctx context.Context, d *idemamqp.Delivery) error {
 
 // eventID returns an id that stays the same if the message is replayed after a restore, so that
 // the next service skips the repeated event. Each event of a message needs its own name.
+// If tenants can use the same message ids, put the tenant into the name.
 func eventID(ctx context.Context, name string) string {
 	if id := idemstore.IDFrom(ctx); id != "" {
 		return id + "-" + name
@@ -220,4 +221,69 @@ func TestTheManualsWiring(t *testing.T) {
 	require.NoError(t, service.Wait())
 	require.Len(t, billedOrders(t, pool), good+workers)
 	require.Zero(t, count(t, pool, "SELECT count(*) FROM idem_outbox"), "the events of the last handlers are published")
+}
+
+// billAndRelay enqueues one event in a transaction of its own, and then publishes until ctx ends.
+func billAndRelay(ctx context.Context, pool, relayPool *pgxpool.Pool, topic string) error {
+	outbox := pgstore.NewOutbox(relayPool, "billing")
+	if err := outbox.Migrate(ctx); err != nil {
+		return err
+	}
+	err := pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, `INSERT INTO bills (cents) VALUES (500)`); err != nil {
+			return err
+		}
+		return outbox.Enqueue(ctx, tx, idemoutbox.Message{Topic: topic, Body: []byte(`{"cents": 500}`)})
+	})
+	if err != nil {
+		return err
+	}
+	publisher := idemamqp.NewPublisher(dial, "") // on the default exchange, a topic is a queue's name
+	defer publisher.Close()
+	relay := &idemoutbox.Relay{Store: outbox, Publisher: publisher, Drain: 5 * time.Second}
+	return relay.Run(ctx) // until ctx ends
+}
+
+func TestTheManualsPlainOutbox(t *testing.T) {
+	t.Parallel()
+	_, pool := newBillingDatabase(t)
+	billed := newQueue(t)
+	background(t, func(ctx context.Context) error { return billAndRelay(ctx, pool, pool, billed.name) })
+	require.Equal(t, []string{`{"cents": 500}`}, billed.receive(1))
+	require.Equal(t, []string{"500"}, billedOrders(t, pool))
+}
+
+func consumeAll(ctx context.Context, store *pgstore.Store, handlers map[string]func(context.Context, *idemamqp.Delivery) error) error {
+	group, ctx := errgroup.WithContext(ctx) // if one Run fails, the others stop
+	for queue, handle := range handlers {
+		receiver := &idemamqp.Receiver{
+			Handle:      idemstore.Inbox(store.InTx(pgx.TxOptions{}), "billing", handle),
+			MaxAttempts: 10,
+			Timeout:     10 * time.Second,
+			Drain:       15 * time.Second,
+		}
+		group.Go(func() error { return idemamqp.Run(ctx, dial, queue, receiver, 8, idemamqp.WithDeclare()) })
+	}
+	return group.Wait()
+}
+
+func TestTheManualsTwoQueuesWithTablesInAnotherSchema(t *testing.T) {
+	t.Parallel()
+	_, pool := newBillingDatabase(t)
+	relayPool := pool
+	store := pgstore.New(pool, pgstore.WithSchema("idem"))
+	outbox := pgstore.New(relayPool, pgstore.WithSchema("idem")).Outbox("billing")
+	require.NoError(t, errors.Join(store.Migrate(t.Context()), outbox.Migrate(t.Context())))
+
+	save := func(ctx context.Context, order []byte) error { return writeBill(ctx, pgstore.DB(ctx, pool), order) }
+	handlers := map[string]func(context.Context, *idemamqp.Delivery) error{}
+	for _, body := range numbers(2) {
+		q := newQueue(t)
+		q.send(7, body) // the same id in both queues
+		handlers[q.name] = biller{save: save, events: outbox.Enqueuer(pool), topic: "billed"}.handle
+	}
+	background(t, func(ctx context.Context) error { return consumeAll(ctx, store, handlers) })
+	testkit.Eventually(t, "two claims", func() bool { return count(t, pool, "SELECT count(*) FROM idem.idem_claims") == 2 })
+	require.Equal(t, numbers(2), billedOrders(t, pool))
+	require.Equal(t, 2, count(t, pool, "SELECT count(DISTINCT id) FROM idem.idem_outbox"))
 }

@@ -17,7 +17,8 @@ func TestTheManualsPartitioningKeepsEveryClaim(t *testing.T) {
 	psql := testkit.Program(t, "psql")
 	page, err := os.ReadFile("../../docs/operations.md")
 	require.NoError(t, err)
-	_, script, _ := strings.Cut(string(page), "```sql\n")
+	_, script, _ := strings.Cut(string(page), "To partition")
+	_, script, _ = strings.Cut(script, "```sql\n")
 	script, _, _ = strings.Cut(script, "```")
 
 	databaseURL, pool := newBillingDatabase(t)

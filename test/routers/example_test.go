@@ -2,17 +2,20 @@ package routers
 
 import (
 	"context"
-	"log"
+	"encoding/json"
 	"net/http"
 	"net/url"
-	"os"
+	"strconv"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/redis/go-redis/v9"
 
 	"github.com/idem-go/idem/idemhttp"
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
+	"github.com/idem-go/idem/idemstore/redisstore"
 )
 
 type callerKey struct{}
@@ -37,28 +40,58 @@ func detach(next http.Handler, timeout time.Duration) http.Handler {
 	})
 }
 
-func Example() {
-	ctx, mux := context.Background(), http.NewServeMux()
-	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
-	if err != nil {
-		log.Fatal(err)
-	}
-
-	store := pgstore.New(pool, pgstore.WithMaxTransactions(max(1, int(pool.Config().MaxConns)-2)))
-	if err := store.Migrate(ctx); err != nil {
-		log.Fatal(err)
-	}
-	endpoint, err := idemhttp.New(store.InTx(pgx.TxOptions{}), "create-payment", idemhttp.Policy{Scope: tenantAndUser})
-	if err != nil {
-		log.Fatal(err)
-	}
+func routePayments(ctx context.Context, mux *http.ServeMux, pool *pgxpool.Pool) error {
 	create := func(w http.ResponseWriter, r *http.Request) {
-		ctx := r.Context()
-		if _, err := pgstore.DB(ctx, pool).Exec(ctx, `INSERT INTO payments (cents) VALUES (500)`); err != nil {
+		ctx, number := r.Context(), 0
+		cents, err := strconv.Atoi(r.FormValue("cents"))
+		if err != nil || cents < 1 {
+			http.Error(w, "cents must be a positive number", http.StatusBadRequest)
+			return
+		}
+		err = pgstore.DB(ctx, pool).QueryRow(ctx, `INSERT INTO payments (cents) VALUES ($1) RETURNING number`, cents).Scan(&number)
+		if err != nil {
 			http.Error(w, "try again", http.StatusInternalServerError) // rolls back
 			return
 		}
+		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(http.StatusCreated) // commits
+		_ = json.NewEncoder(w).Encode(map[string]int{"payment": number})
+	}
+	store := pgstore.New(pool, pgstore.WithMaxTransactions(max(1, int(pool.Config().MaxConns)-2)))
+	if err := store.Migrate(ctx); err != nil {
+		return err
+	}
+	endpoint, err := idemhttp.New(store.InTx(pgx.TxOptions{}), "create-payment", idemhttp.Policy{Scope: tenantAndUser})
+	if err != nil {
+		return err
 	}
 	mux.Handle("POST /payments", endpoint.Handler(http.HandlerFunc(create)))
+	return nil
+}
+
+func routeCharges(mux *http.ServeMux, store idemstore.Store, charge func(ctx context.Context, key string, r *http.Request) (string, error)) error {
+	calls := &idemstore.ClaimFirst{Store: store, KeepFingerprint: true}
+	endpoint, err := idemhttp.New(calls, "create-charge", idemhttp.Policy{Scope: tenantAndUser})
+	if err != nil {
+		return err
+	}
+	mux.Handle("POST /charges", endpoint.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), 8*time.Second)
+		defer cancel()
+		result, err := charge(ctx, idemstore.IDFrom(ctx), r) // the provider's idempotency key
+		if err != nil {
+			http.Error(w, "try again with the same key", http.StatusBadGateway)
+			return
+		}
+		_ = json.NewEncoder(w).Encode(result) // paid or declined
+	})))
+	return nil
+}
+
+func endpointOnRedis(ctx context.Context, client *redis.Client) (*idemhttp.Endpoint, error) {
+	store := redisstore.New(client)
+	if err := store.Check(ctx); err != nil {
+		return nil, err
+	}
+	return idemhttp.New(&idemstore.ClaimFirst{Store: store}, "send-receipt", idemhttp.Policy{Scope: tenantAndUser})
 }

@@ -2,16 +2,24 @@ package routers
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemhttp"
 	"github.com/idem-go/idem/idemstore/pgstore"
+	"github.com/idem-go/idem/idemstore/redisstore"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -44,4 +52,86 @@ func TestTheManualsScopeAndDetach(t *testing.T) {
 	assert.Equal(t, 1, paymentsAfter(detached, "south"))
 	assert.Equal(t, 1, paymentsAfter(detached, "south"), "a retry is replayed")
 	assert.Equal(t, 2, paymentsAfter(detached, "west"), "another tenant has its own keys")
+}
+
+func TestTheManualsCurlSession(t *testing.T) {
+	testkit.Program(t, "curl")
+	pool, err := pgxpool.New(t.Context(), testkit.PostgresDatabase(t))
+	require.NoError(t, err)
+	defer pool.Close()
+	_, err = pool.Exec(t.Context(), "CREATE TABLE payments (number serial, cents int)")
+	require.NoError(t, err)
+	mux := http.NewServeMux()
+	require.NoError(t, routePayments(t.Context(), mux, pool))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		user, _, _ := r.BasicAuth()
+		mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, caller{"north", user})))
+	}))
+	defer server.Close()
+
+	page, err := os.ReadFile("../../docs/http.md")
+	require.NoError(t, err)
+	steps := regexp.MustCompile("[$] (curl .*)localhost:8080(.*)\n([^`]+)").FindAllStringSubmatch(string(page), -1)
+	require.Len(t, steps, 3)
+	omitted := regexp.MustCompile(`(Date|Content-Length): .*\n|\r`)
+	for _, step := range steps {
+		cmd := exec.CommandContext(t.Context(), "sh", "-c", step[1]+server.URL+step[2])
+		cmd.Env = []string{"PATH=" + os.Getenv("PATH")} // no proxy
+		output, err := cmd.Output()
+		require.NoError(t, err)
+		assert.Equal(t, step[3], omitted.ReplaceAllString(string(output), ""))
+	}
+}
+
+// postAs returns the status of a request that has the same user and key for every tenant.
+func postAs(t *testing.T, h http.Handler, tenant, body string) int {
+	ctx := context.WithValue(t.Context(), callerKey{}, caller{tenant, "ann"})
+	w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/charges", strings.NewReader(body))
+	r.Header.Set("Idempotency-Key", "k1")
+	h.ServeHTTP(w, r)
+	return w.Code
+}
+
+func TestTheManualsProviderGetsOneKeyForEachTenant(t *testing.T) {
+	calls := map[string]int{}
+	for _, tenant := range []string{"north", "south"} {
+		_, store := openDatabase(t)
+		mux := http.NewServeMux()
+		require.NoError(t, routeCharges(mux, store, func(_ context.Context, key string, _ *http.Request) (string, error) {
+			if calls[key]++; calls[key] == 1 {
+				return "", io.ErrUnexpectedEOF
+			}
+			assert.Equal(t, 2, calls[key], "a success is replayed without a call")
+			return "paid", nil
+		}))
+		assert.Equal(t, http.StatusBadGateway, postAs(t, mux, tenant, "500"))
+		assert.Equal(t, http.StatusUnprocessableEntity, postAs(t, mux, tenant, "900"))
+		for range 2 {
+			assert.Equal(t, http.StatusOK, postAs(t, mux, tenant, "500"))
+		}
+	}
+	assert.Len(t, calls, 2)
+}
+
+func TestTheManualsReplicasShareTheirKeysInRedis(t *testing.T) {
+	options, err := redis.ParseURL(testkit.Redis.URL())
+	require.NoError(t, err)
+	options.ContextTimeoutEnabled = true
+	client := redis.NewClient(options)
+	defer client.Close()
+	testkit.Redis.Require(t, client.Ping(t.Context()).Err())
+	tenant, runs := testkit.Name(), 0
+	var endpoint *idemhttp.Endpoint
+	for range 2 {
+		endpoint, err = endpointOnRedis(t.Context(), client)
+		require.NoError(t, err)
+		assert.Equal(t, http.StatusAccepted, postAs(t, endpoint.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			runs++
+			w.WriteHeader(http.StatusAccepted)
+		})), tenant, ""))
+	}
+	assert.Equal(t, 1, runs)
+	found, err := redisstore.New(client).Forget(t.Context(), endpoint.ID(tenant+"/ann", "k1"))
+	require.NoError(t, err)
+	assert.True(t, found)
 }

@@ -123,6 +123,18 @@ func TestCitusWarningLastsUntilTheTriggersFire(t *testing.T) {
 	a.requireFindings("idem_claims schema false", "idem_outbox schema false")
 }
 
+func TestCitusNeedsItsTriggerAgainAfterTheManualsPartitioning(t *testing.T) {
+	t.Parallel()
+	a, blocks := newCitusApp(t), manualBlocks(t, "operations.md", "sql")
+	partition := slices.IndexFunc(blocks, func(block string) bool { return strings.Contains(block, "PARTITION BY") })
+	a.requireWarnings("", "")
+	a.exec(citusCure(t))
+	a.exec(blocks[partition])
+	a.requireWarnings("", "docs/clusters.md#citus", "idem_claims")
+	a.exec(blocks[partition+1])
+	a.requireWarnings("", "")
+}
+
 func TestCitusTriggersKeepClaimsAndEnqueueWorking(t *testing.T) {
 	t.Parallel()
 	a, ctx := newCitusApp(t), t.Context()
