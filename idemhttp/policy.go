@@ -35,10 +35,6 @@ type Policy struct {
 	// and of the request, so it may call r.FormValue, and the handler still gets the whole body. idem doesn't
 	// decompress the body.
 	//
-	// Don't use it for webhooks, which have a recipe in docs/recipes.md. A sender's retry with another body
-	// would get 422 until Keep has passed, and then run again. A GET passes through unprotected, even with a
-	// key in its query, so call [idemstore.Once] in the handler of a payment's return URL.
-	//
 	// Read a form from r, never from the context of gin or echo: that finds an empty form, and keeps it for
 	// the handler. r.PathValue works on ServeMux and chi. On other frameworks, use r.URL.Path, or the
 	// parameters of the adapter's Context(r).
@@ -50,6 +46,11 @@ type Policy struct {
 	//
 	// If a request has both keys, that of the function wins. So such a request's key changes with the deploy
 	// that adds Key, and a retry across that deploy runs again. To prevent that, return "" if the header is set.
+	//
+	// For a webhook, call [idemstore.Once] instead, as
+	// https://github.com/idem-go/idem/blob/main/docs/recipes.md#receive-a-webhook shows. With Key, a sender's
+	// retry with another body would get 422 until Keep has passed, and then run again. Also call Once in the
+	// handler of a payment's return URL, since the endpoint doesn't protect a GET, even with a key in its query.
 	Key func(r *http.Request, body []byte) string
 
 	// Fingerprint returns what must be equal in two requests with one key, besides
@@ -58,7 +59,7 @@ type Policy struct {
 	// default has version 1.
 	Fingerprint func(r *http.Request, body []byte) (version byte, same []byte)
 
-	// IgnoreFieldOrder takes requests for the same if they differ only in the order of the fields
+	// IgnoreFieldOrder treats two requests as equal if they differ only in the order of the fields
 	// of their query or form, URL-encoded or multipart. The order of one name's values still
 	// counts. With a Fingerprint of your own, it applies to the query alone.
 	//

@@ -39,6 +39,8 @@ const (
 //
 // Don't copy a ClaimFirst, and don't change its fields after the first Run. Call
 // [ClaimFirst.Close] before the program ends.
+//
+// Its page in the manual is https://github.com/idem-go/idem/blob/main/docs/providers.md.
 type ClaimFirst struct {
 	Store Store // required
 
@@ -52,24 +54,27 @@ type ClaimFirst struct {
 	// crash the job then waits for that long. Or split it into steps with IDs of their own.
 	Lease time.Duration
 
-	// KeepFailed keeps work from running again after a failure or a crash, for the duration keep
-	// that Run was given. Without it, a retry runs the work again. The work's context has neither
-	// the caller's deadline nor its cancellation, so the work must set a timeout itself.
+	// KeepFailed stops a retry from running work again that has failed or crashed. Set it for a provider
+	// without idempotency keys, which would charge twice. The work must then set its own timeout, since
+	// its context has neither the caller's deadline nor its cancellation.
 	//
-	// What the work returns together with an error is kept and replayed like any other
-	// result. If it returns an error alone, panics, or dies with its process, its outcome is
-	// unknown. Then Run returns ErrRunning for up to a lease, and after that
-	// ErrInterrupted. That lasts until an operator removes the claim with Forget of the Store, or
-	// until keep has passed since the work began. After either, a retry runs the work again.
+	// The failure is remembered for the retention, which is Run's argument keep: an endpoint's
+	// Policy.Keep, an inbox's window, or the duration passed to [Once]. All replicas must use the
+	// same retention.
 	//
-	// All replicas must use the same keep. [Interrupted] lists these claims, if the store is an
-	// [Inspector].
+	// If the work returns a result together with an error, retries get that result. If it returns only
+	// an error, panics, or dies with its process, nobody knows whether it was done. Retries then get
+	// ErrRunning for up to one Lease, and after that ErrInterrupted. The work can run again once an
+	// operator has removed the claim with the Store's Forget, or the retention has passed.
+	// [Interrupted] lists these claims, if the store is an [Inspector].
 	KeepFailed bool
 
-	// KeepFingerprint binds an ID to the fingerprint of the first work that began, for keep. Work with
-	// another one then gets ErrMismatch also after a failure or a crash, which end the claim itself.
-	// Set it if the work passes [IDFrom] to a provider, which would answer the changed work with the
-	// first one's result. It costs one more write. A request that was refused as invalid needs a new key.
+	// KeepFingerprint refuses a retry that has another fingerprint, even if the first run has failed or
+	// crashed. Such a retry gets ErrMismatch until the retention (Run's argument keep) has passed.
+	//
+	// Set it if the work passes [IDFrom] to a provider. A call that timed out may still have charged,
+	// and the provider would answer a retry for another amount with that first charge. The option costs
+	// one more write, and a client that corrects an invalid request needs a new key.
 	KeepFingerprint bool
 
 	Logger *slog.Logger // for a store that fails during or after the work; nil: slog.Default()
@@ -130,10 +135,11 @@ func (f *ClaimFirst) newRun(c Claim, keep time.Duration) (*claimRun, error) {
 	return r, nil
 }
 
-// Close waits until all claims are settled: those whose work runs, and those that the
-// store has failed to take. Call it when no more Run begins, after http.Server.Shutdown
-// say, and before you close the store's connections. If ctx ends first, the error says
-// how many claims are left.
+// Close waits until all running work has ended and the store has recorded each outcome. That includes
+// writes to the store that have failed and are being retried in the background.
+//
+// Call it after you have stopped taking new work, for example after http.Server.Shutdown, and before you
+// close the store's connections. If ctx ends first, the error says how many claims are left.
 func (f *ClaimFirst) Close(ctx context.Context) error {
 	return f.completions.drain(ctx)
 }

@@ -38,9 +38,12 @@ func WithCallTimeout(d time.Duration) Option { return func(g *Guard) { g.callTim
 // The default is slog.Default().
 func WithLogger(l *slog.Logger) Option { return func(g *Guard) { g.logger = l } }
 
-// FailClosed makes new messages wait while the store fails, and after a long outage a few seconds more,
-// instead of trusting this process's memory alone. Complete, and so [idem.Do], returns only when the
-// store has the completion, even if ctx ends: the message mustn't be acked before.
+// FailClosed makes new messages wait while the store is down. Set it for payments. By default the guard
+// goes on with this process's memory alone, so a message that another replica has handled can run again.
+//
+// With FailClosed, a message must not be acked before the store has recorded it as handled. So Complete,
+// and with it [idem.Do], waits for the store even if ctx ends. After a long outage, new messages
+// wait for a few more seconds once the store is back.
 func FailClosed() Option { return func(g *Guard) { g.failClosed = true } }
 
 func (g *Guard) validate() error {

@@ -44,9 +44,10 @@ var ErrNoResult = errors.New("idemstore: the work is done, but its result is not
 //
 // If T changes, it must still decode the stored results.
 //
-// Some results harm only the later calls, so the first logs a warning to [slog.Default], once for each
-// type. One with an interface field can't be decoded. One with unexported fields, or with an integer
-// above 2^53 in an interface, is replayed as another value.
+// Give T only exported fields of concrete types. Otherwise the call that runs fn returns the right result,
+// but later calls may not: a field of an interface type can fail to decode, unexported fields come back
+// empty, and an integer above 2^53 in an interface comes back rounded. When Once stores such a result,
+// it logs a warning to [slog.Default], once for each type.
 func Once[T any](ctx context.Context, runner Runner, c Claim, keep time.Duration, fn func(context.Context) (T, error)) (T, error) {
 	var zero T
 	switch {

@@ -85,7 +85,7 @@ type Store interface {
 // Test it with idemtest.TestRunner. That suite never writes, so a Runner with transactions needs
 // idemtest.TestHandler too.
 type Runner interface {
-	// Run claims c, calls work, and keeps the claim with its result for keep. It gives
+	// Run claims c, calls work, and keeps the claim with its result for the duration keep. It gives
 	// the claim a token of its own, whatever c has.
 	//
 	//	nil, nil        work was done now
@@ -115,8 +115,9 @@ type Runner interface {
 type BatchRunner interface {
 	Runner
 
-	// RunBatch writes the claims of messages under their [MessageID], calls work, and keeps the
-	// claims for keep. They commit with what work writes if it returns nil, or else none does.
+	// RunBatch writes a claim for each message, under its [MessageID], and calls work in the same
+	// transaction. If work returns nil, the claims commit together with its writes, and last for the
+	// duration keep. Otherwise both are rolled back.
 	// With another [ClaimLayout] than the default, Lookup and Forget also need the [OrderedMessageID].
 	//
 	// first tells work for each message whether it is new. An id that occurs twice is new only the

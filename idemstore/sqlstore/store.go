@@ -92,9 +92,10 @@ func WithCallTimeout(d time.Duration) Option {
 // retried without using an attempt. The wait counts against Receiver.Timeout, so n must
 // cover all workers. If a service also has endpoints, give those a store of their own.
 //
-// Under lasting overload, the oldest waiter would begin just before its context ends. After several such runs in
-// a row, the newest waiters go first for a while, and messages get at least half of those places. So most runs
-// succeed, while the other callers time out. This works only if a request's context ends about when its client leaves.
+// If the store stays overloaded, the caller that has waited longest gets its turn just before its context ends,
+// too late to finish. When that happens several times in a row, the store serves the newest callers first for a
+// while, and gives waiting messages at least every second turn. Most transactions then succeed, and the other
+// callers time out. For this to work, a request's context must end at about the time when its client gives up.
 //
 // A Run inside the work of another store on the same pool doesn't count. Neither do
 // [Store.First], [idemstore.ClaimFirst], the deletion of expired claims or the outbox.
