@@ -193,7 +193,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Requests to {{ $labels.http_route }} got the response "{{ $labels.idem_reason }}".
-          action: Look at the database. After "interrupted", find out whether the work was done before you let the key run again (docs/http.md#letting-a-request-run-again).
+          action: Look at the database. After "interrupted", find out whether the work was done before you let the key run again (docs/providers.md#letting-a-request-run-again).
           runbook_url: https://github.com/idem-go/idem/blob/main/docs/runbook.md#why-do-requests-fail
 
       - alert: IdemRequestsFail

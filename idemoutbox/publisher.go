@@ -9,7 +9,7 @@ import (
 // idemtest.TestFullDestination. Only the second finds a publisher that doesn't wait for the broker.
 //
 // The destination must deduplicate by the message's ID, since a crash repeats a whole batch. So don't
-// send mail or charge a card from a Publisher; docs/recipes.md shows how to call a provider.
+// send mail or charge a card from a Publisher; docs/providers.md shows how to call a provider.
 type Publisher interface {
 	// Publish returns one result for each message. nil means that the broker has
 	// confirmed it. A message with an error may have arrived too.
