@@ -47,8 +47,8 @@ func (c *checkout) handle(ctx context.Context, d *Delivery) error {
 	case err != nil:
 		return err
 	}
-	_, err = pgstore.DB(ctx, c.pool).Exec(ctx, `INSERT INTO payments (id, status, receipt) VALUES ($1, $2, $3) ON CONFLICT (id) DO NOTHING`,
-		d.Order.Payment, charge.Status, charge.Receipt)
+	_, err = pgstore.DB(ctx, c.pool).Exec(ctx, `INSERT INTO payments (tenant, id, status, receipt) VALUES ($1, $2, $3, $4)
+		ON CONFLICT (tenant, id) DO NOTHING`, d.Order.Tenant, d.Order.Payment, charge.Status, charge.Receipt)
 	return err
 }
 

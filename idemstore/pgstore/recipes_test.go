@@ -45,7 +45,7 @@ func newShop(t testing.TB, change ...func(*pgxpool.Config)) *shop {
 	s.pool = pgtest.Pool(t, s.dsn, append(defaults, change...)...)
 	s.Store = pgstore.New(s.pool, pgstore.WithSchema(s.schema), pgstore.WithLogger(s.log.Logger()))
 	_, err := s.pool.Exec(t.Context(), pgstore.Schema+pgstore.OutboxSchema+`CREATE TABLE bills (tenant text);
-		CREATE TABLE payments (id text UNIQUE, status text, receipt text);
+		CREATE TABLE payments (tenant text, id text, status text, receipt text, UNIQUE (tenant, id));
 		CREATE TABLE refunds (number serial, cents int CHECK (cents > 0));
 		CREATE TABLE declined (number text);
 		CREATE TABLE accounts AS SELECT n::text AS id, 1000 AS balance FROM generate_series(0, 9) n`)
@@ -347,11 +347,11 @@ func TestTheNextServiceShipsTheOrdersOfTwoTenantsWithEqualIDs(t *testing.T) {
 }
 
 func TestTwoTenantsWithEqualIDsAreBothChargedOnOneAccount(t *testing.T) {
-	byOnce, byInbox := provider{}, provider{}
+	byOnce, byInbox, shared := provider{}, provider{}, newShop(t)
 	for _, s := range []*shop{newShop(t), newShop(t)} {
 		tenant := s.schema
 		d := deliver(Order{Number: "1", Tenant: tenant})
-		c := &checkout{pool: s.pool, charge: func(_ context.Context, key string, _ Order) (Charge, error) {
+		c := &checkout{pool: shared.pool, charge: func(_ context.Context, key string, _ Order) (Charge, error) {
 			return byOnce.charge(key, "paid"), nil
 		}}
 		require.NoError(t, c.inbox(pgtest.Pool(t, s.dsn), pgstore.WithSchema(s.schema))(t.Context(), d))
@@ -365,6 +365,7 @@ func TestTwoTenantsWithEqualIDsAreBothChargedOnOneAccount(t *testing.T) {
 	}
 	assert.Len(t, byOnce, 2)
 	assert.Len(t, byInbox, 2)
+	assert.Equal(t, 2, shared.number("SELECT count(*) FROM payments"), "each tenant's charge has its row")
 }
 
 func TestConcurrentDebitsAreAllCounted(t *testing.T) {
