@@ -6,13 +6,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/idem-go/idem"
+	"github.com/idem-go/idem/internal/testkit"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 )
@@ -54,6 +57,48 @@ func BenchmarkPoison(b *testing.B) {
 	}
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(median(seconds), "s/backlog")
+}
+
+// BenchmarkScan lists 1,000 and 10,000 dead letters of a quorum queue in turns, and reports how much
+// longer the second takes. On Linux it also compares the broker's CPU time, if IDEM_AMQP_PID has the
+// process id of a broker that does nothing else.
+//
+//	IDEM_AMQP_PID=$(pgrep beam.smp) go test -run '^$' -bench Scan -benchtime 3x
+func BenchmarkScan(b *testing.B) {
+	few := testkit.ByTier(20, 1000, 1000)
+	var took, cpu [2]float64
+	for range testkit.Rounds(b) {
+		for i, n := range []int{few, 10 * few} {
+			q := newDeclaredQueue(b)
+			q.send("", q.dead, withIDs(ids(n)...)...)
+			began, used := time.Now(), brokerCPU(b)
+			listed := q.list()
+			took[i] += time.Since(began).Seconds()
+			cpu[i] += brokerCPU(b) - used
+			require.Len(b, listed, n)
+			q.remove(q.dead)
+		}
+	}
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(took[1]/took[0], "time-ratio")
+	if cpu[0] > 0 {
+		b.ReportMetric(cpu[1]/cpu[0], "broker-cpu-ratio")
+		b.ReportMetric(cpu[1]/float64(b.N), "broker-cpu-s/long-scan")
+	}
+}
+
+// brokerCPU returns the CPU seconds of the process IDEM_AMQP_PID, or 0 without that variable.
+func brokerCPU(b *testing.B) float64 {
+	pid := os.Getenv("IDEM_AMQP_PID")
+	if pid == "" {
+		return 0
+	}
+	stat, err := os.ReadFile("/proc/" + pid + "/stat")
+	require.NoError(b, err)
+	var user, system float64 // in hundredths of a second
+	_, err = fmt.Sscan(strings.Join(strings.Fields(string(stat))[13:15], " "), &user, &system)
+	require.NoError(b, err)
+	return (user + system) / 100
 }
 
 // BenchmarkPublish compares the Publisher with a loop that writes the same batch to a quorum queue

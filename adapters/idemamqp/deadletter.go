@@ -2,6 +2,7 @@ package idemamqp
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -31,10 +32,15 @@ func (c *consumer) publishDeadLetter(ctx context.Context, msg *amqp.Delivery, ca
 	letter.noteRoute(msg.Exchange, msg.RoutingKey)
 	letter.notes = append(letter.notes, deathNotes(c.queue, adapter.ErrorText(cause), readID, time.Now())...)
 	c.deadLetters.send(ctx, letter)
-	if letter.err != nil {
-		return fmt.Errorf("idemamqp: publishing to the dead-letter queue %q: %w", *c.deadLetterQueue, letter.err)
+	if letter.err == nil {
+		return nil
 	}
-	return nil
+	var advice string
+	// The queue isn't declared here: a policy that has expired it would do so again, with the new dead letters.
+	if c.declare && errors.Is(letter.err, ErrUnroutable) {
+		advice = "; don't create it by hand: remove any policy that expires it, then restart one replica, which declares it"
+	}
+	return fmt.Errorf("idemamqp: publishing to the dead-letter queue %q: %w%s", *c.deadLetterQueue, letter.err, advice)
 }
 
 // deathNotes returns the headers that describe a dead letter. The time is last, so that it takes no

@@ -49,11 +49,25 @@ func TestOnlyTheRejectionIsRepeatedWhileTheDeadLetterQueueIsMissing(t *testing.T
 	q.remove(q.dead)
 	q.publish("a")
 	b.log.Await(t, ErrUnroutable.Error())
+	assert.False(t, b.hasLogged("restart one replica"), "only WithDeclare declares the queue")
 	q.declareWith(q.dead, nil)
 	q.holds(q.dead, 1)
 	require.NoError(t, stop())
 	q.empty()
 	assert.Equal(t, 1, b.runsOf("a"))
+}
+
+func TestANewReplicaDeclaresADeletedDeadLetterQueueAsTheLogSays(t *testing.T) {
+	t.Parallel()
+	q, b := newBareQueue(t), newBooks(t, reject)
+	q.run(b.Receiver, dial, WithDeclare())
+	testkit.Eventually(q, "consumer", func() bool { return b.Status().Consuming })
+	q.remove(q.dead)
+	q.publish("a")
+	b.log.Await(t, "reject failed", "restart one replica")
+	q.run(newBooks(t, reject).Receiver, dial, WithDeclare())
+	testkit.Eventually(q, "the first replica's rejection", func() bool { return b.result(idem.Rejected) == 1 })
+	assert.Equal(t, "a", q.take(q.dead, 1)[0].MessageId)
 }
 
 // The queue's dead-letter exchange would drop the message, in spite of reject-publish.

@@ -19,10 +19,17 @@ import (
 // limit. So List, Discard, and Redrive with IDs, Origin or Where, return [idemdlq.ErrRefused] unless
 // the queue comes from [DeclareQueue], is a durable classic queue without arguments, or
 // [AssumeNoDeliveryLimit] is given. A client can't see policies: don't let one set a delivery limit
-// on the queue.
+// or a TTL on the queue. If dead letters don't reappear after a call has put them back, the call logs a
+// warning to slog's default logger.
 //
 // Dead letters keep their order, unless a call is interrupted or two run at once. To keep it, a
 // call reads all dead letters that earlier calls have looked at, even with a small Limit.
+//
+// The exception is a quorum queue with a delivery limit of -1 on RabbitMQ 4, or without a limit on 3.10.
+// Such a queue puts the dead letters that a call has read at its end. So a List with a Limit of 5 shows
+// five dead letters, and a Discard with the same filter deletes five others. Select by IDs there.
+// If a call with IDs, Origin or Where reads over 100 dead letters, it may read up to 24 beyond its Limit,
+// and those go to the end too.
 //
 // While a quorum queue has no leader, a call waits or fails. It doesn't take the queue for empty.
 type DeadLetters struct {
@@ -38,6 +45,10 @@ type DeadLettersOption func(*DeadLetters)
 
 // AssumeNoDeliveryLimit tells [DeadLetters] that its queue has no delivery limit. If it does have
 // one, each List uses up a delivery, and RabbitMQ deletes the dead letters in the end.
+//
+// On RabbitMQ 4 a quorum queue has a limit of 20 by default. First raise it to 2147483647, with the policy
+// key delivery-limit or the argument x-delivery-limit. On that version, a call with this option logs a
+// warning if it reads a dead letter that has been redelivered 10 to 20 times.
 func AssumeNoDeliveryLimit() DeadLettersOption { return func(q *DeadLetters) { q.unlimited = true } }
 
 // NewDeadLetters returns the dead letters in the queue from. Redrive moves them to the queue to,
@@ -55,6 +66,8 @@ func NewDeadLetters(dial func() (*amqp.Connection, error), from, to string, opts
 // A letter's ID is its MessageId, or a hash of its content if it has none. The Error of the broker's
 // own dead letters is the broker's reason, such as "delivery_limit". The Time of idem's comes from the
 // consumer's clock. It is zero if the headers had no room for it, or the consumer's release didn't record it.
+//
+// If a message was published to a named exchange, the headers idem-exchange and idem-routing-key have its route.
 func (q *DeadLetters) List(ctx context.Context, filter idemdlq.Filter) iter.Seq2[idemdlq.Letter, error] {
 	return func(yield func(idemdlq.Letter, error) bool) {
 		if err := q.list(ctx, filter, yield); err != nil {

@@ -48,8 +48,8 @@ func (q *DeadLetters) discard(ctx context.Context, filter idemdlq.Filter, progre
 		case err != nil:
 			return discarded, err
 		}
-		// Each ack goes out before the next get, which waits for the queue. Acks in a burst would
-		// pile up in the channel of a quorum queue, and be lost when the channel closes.
+		// Each ack goes out before the next get or page, which waits for the queue. A longer burst of
+		// acks would pile up in the channel of a quorum queue, and be lost when the channel closes.
 		if err := source.remove(letter); err != nil {
 			return discarded, fmt.Errorf("message %q: %w", letter.ID, err)
 		}

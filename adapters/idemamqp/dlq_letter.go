@@ -23,6 +23,11 @@ func newDeadLetter(msg *amqp.Delivery) *deadLetter {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q %s", l.Headers, l.Body))
 		l.ID = fmt.Sprintf("sha256:%x", sum[:12])
 	}
+	// This comes after the hash, since the ID must be the same in each release.
+	if exchange, key := routeBeforeDeath(msg); exchange != "" {
+		l.Headers[exchangeHeader] = exchange
+		l.Headers[routingKeyHeader] = key
+	}
 	if died, ok := msg.Headers[deathTimeHeader].(string); ok {
 		l.Time, _ = time.Parse(time.RFC3339, died) // a malformed time is none
 	}

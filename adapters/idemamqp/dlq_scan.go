@@ -1,9 +1,11 @@
 package idemamqp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"time"
@@ -11,10 +13,15 @@ import (
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/internal/adapter"
+	"github.com/idem-go/idem/internal/logging"
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
 var errEndOfScan = errors.New("no more dead letters")
+
+// raiseLimitAdvice doesn't name -1, with which RabbitMQ 3 drops a message at its first requeue.
+const raiseLimitAdvice = "on RabbitMQ 4 a quorum queue deletes a message after 20 redeliveries by default; " +
+	"raise that with the policy key delivery-limit: 2147483647, or x-delivery-limit for a new queue"
 
 // scan is one pass through a dead-letter queue. What it takes stays unacked, so that it comes only
 // once, and goes back in order when the scan is closed.
@@ -31,6 +38,10 @@ type scan struct {
 	unacked     map[uint64]bool // by delivery tag
 	redelivered bool            // the latest message was
 	unlimited   bool            // the queue is known to have no delivery limit
+	warned      bool            // of the default delivery limit
+
+	unread             []amqp.Delivery // fetched, and not yet shown to the filter
+	fetched, bodyBytes int64
 }
 
 func (q *DeadLetters) openScan(ctx context.Context, filter idemdlq.Filter) (*scan, error) {
@@ -79,7 +90,7 @@ func (s *scan) checkUnlimited(ctx context.Context) (err error) {
 		}
 	}
 	return fmt.Errorf("%w: looking at a dead letter counts as a delivery, and the queue may have a delivery limit; "+
-		"if it has none, pass AssumeNoDeliveryLimit: %w", idemdlq.ErrRefused, err)
+		"%s; once no limit can be reached, pass AssumeNoDeliveryLimit: %w", idemdlq.ErrRefused, raiseLimitAdvice, err)
 }
 
 // next returns the next dead letter that the filter selects, or errEndOfScan.
@@ -97,28 +108,46 @@ func (s *scan) next(ctx context.Context) (*deadLetter, error) {
 	return nil, errEndOfScan
 }
 
-func (s *scan) take(ctx context.Context) (*deadLetter, error) {
+func (s *scan) take(ctx context.Context) (_ *deadLetter, err error) {
+	if len(s.unread) == 0 {
+		s.unread, err = s.fetch(ctx)
+	}
+	if err := cmp.Or(err, ctx.Err()); err != nil {
+		return nil, err
+	}
+	msg := s.unread[0]
+	s.unread = s.unread[1:]
+	return newDeadLetter(&msg), nil
+}
+
+// fetch returns at least one message from the broker, and notes each for the requeue.
+func (s *scan) fetch(ctx context.Context) ([]amqp.Delivery, error) {
 	if s.left == 0 && s.counted {
 		return nil, errEndOfScan
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	letter, err := adapter.Open(ctx, s.get, func(*deadLetter) {})
-	if err != nil {
-		return nil, err
+	msgs, err := s.takePage(ctx)
+	if err == nil && len(msgs) == 0 {
+		msgs, err = adapter.Open(ctx, s.get, func([]amqp.Delivery) {})
 	}
-	if s.counted {
-		s.left--
-	} else {
-		s.left, s.counted = int(letter.msg.MessageCount), true
+	for _, msg := range msgs {
+		if s.counted {
+			s.left--
+		} else {
+			s.left, s.counted = int(msg.MessageCount), true
+		}
+		s.unacked[msg.DeliveryTag], s.redelivered = true, msg.Redelivered
+		s.fetched++
+		s.bodyBytes += int64(len(msg.Body))
+		s.warnNearDefaultLimit(ctx, deliveryCount(&msg))
 	}
-	s.unacked[letter.msg.DeliveryTag], s.redelivered = true, letter.msg.Redelivered
-	return letter, nil
+	return msgs, err
 }
 
-// get takes one message. A consumer would also prefetch those that have failed again.
-func (s *scan) get() (*deadLetter, error) {
+// get takes one message. A lasting consumer would also prefetch those that have failed again.
+func (s *scan) get() ([]amqp.Delivery, error) {
 	msg, ok, err := s.channel.Get(s.queue.from, false)
 	switch {
 	case err != nil:
@@ -126,7 +155,18 @@ func (s *scan) get() (*deadLetter, error) {
 	case !ok: // the queue is empty, or somebody else has taken the rest
 		return nil, errEndOfScan
 	}
-	return newDeadLetter(&msg), nil
+	return []amqp.Delivery{msg}, nil
+}
+
+// warnNearDefaultLimit is for a user who has set no limit, and so believes that there is none. A count
+// beyond the default shows that the default doesn't apply.
+func (s *scan) warnNearDefaultLimit(ctx context.Context, count int) {
+	near := count >= defaultDeliveryLimit/2 && count <= defaultDeliveryLimit
+	if near && s.queue.unlimited && !s.warned && majorVersion(s.conn) >= 4 {
+		s.warned = true
+		logging.Log(ctx, nil, slog.LevelWarn, "idemamqp: dead letters are nearing RabbitMQ's default delivery limit",
+			"queue", s.queue.from, "redeliveries", count, "hint", "each listing is a delivery, and "+raiseLimitAdvice)
+	}
 }
 
 func (s *scan) remove(letter *deadLetter) error {
@@ -139,17 +179,25 @@ func (s *scan) close(ctx context.Context) error {
 	defer func() { _ = closeConnection(s.conn) }()
 	s.takeEarlierRequeues(ctx)
 	// A list that is interrupted shouldn't cost the order, so the requeues outlast ctx for a while.
-	grace, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	grace, cancel := withGrace(ctx)
 	defer cancel()
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(refillTimeout, cancel) })
-	defer stop()
 	return adapter.Call(grace, func() error {
-		s.requeueInOrder()
+		s.requeueInOrder(ctx)
 		if err := ctx.Err(); err != nil { // an abandoned get may still wait for its response
 			return err
 		}
 		return s.closeChannel()
 	})
+}
+
+// withGrace returns a context that ends refillTimeout after ctx.
+func withGrace(ctx context.Context) (context.Context, context.CancelFunc) {
+	grace, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(refillTimeout, cancel) })
+	return grace, func() {
+		stop()
+		cancel()
+	}
 }
 
 // closeChannel returns nil only if the broker has confirmed the close, and so has got the acks before it.
@@ -167,7 +215,7 @@ func (s *scan) closeChannel() error {
 // this scan's messages behind them.
 func (s *scan) takeEarlierRequeues(ctx context.Context) {
 	for s.unlimited && s.redelivered && len(s.unacked) > 0 {
-		if _, err := s.take(ctx); err != nil {
+		if _, err := s.fetch(ctx); err != nil {
 			return
 		}
 	}
@@ -175,7 +223,7 @@ func (s *scan) takeEarlierRequeues(ctx context.Context) {
 
 // requeueInOrder requeues one message after the other, and lets the queue keep up. A quorum queue
 // shuffles those that come back at once. If it gives up, closing the channel requeues the rest.
-func (s *scan) requeueInOrder() {
+func (s *scan) requeueInOrder(ctx context.Context) {
 	tags := slices.Sorted(maps.Keys(s.unacked))
 	if len(tags) == 0 {
 		return
@@ -183,18 +231,20 @@ func (s *scan) requeueInOrder() {
 	before, err := countMessages(s.conn, s.queue.from)
 	for i := 0; i < len(tags) && err == nil; i++ {
 		err = s.channel.Nack(tags[i], false, true)
-		if pause := i%redriveBatch == 0 || i == len(tags)-1; pause && !s.awaitMessages(before+i+1) {
+		if pause := i%redriveBatch == 0 || i == len(tags)-1; pause && !s.awaitMessages(ctx, before+i+1) {
 			return
 		}
 	}
 }
 
-// awaitMessages reports whether the queue comes to have n messages ready.
-func (s *scan) awaitMessages(n int) bool {
+// awaitMessages reports whether the queue comes to have n messages ready, and warns if it doesn't.
+func (s *scan) awaitMessages(ctx context.Context, n int) bool {
 	for start := time.Now(); time.Since(start) < closeTimeout; time.Sleep(refillInterval) {
 		if state, err := inspectQueue(s.conn, s.queue.from); err != nil || state.Messages >= n {
 			return err == nil
 		}
 	}
+	logging.Log(ctx, nil, slog.LevelWarn, "idemamqp: dead letters that were put back have not reappeared in their queue", "queue", s.queue.from,
+		"hint", "a delivery limit or a TTL may have deleted them, or another reader has them; check the queue's arguments and policies before you read it again")
 	return false
 }

@@ -95,6 +95,25 @@ func TestTheBrokersDeadLettersAreDescribedAndSelectedWithoutAnID(t *testing.T) {
 	assert.Equal(t, letter.Body, q.take(q.name, 1)[0].Body)
 }
 
+func TestTheBrokersDeadLettersShowTheirRouteAndKeepTheirID(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, "classic")
+	keys := []string{q.name + ".paid", q.name + ".refunded"}
+	for _, key := range keys {
+		require.NoError(t, q.QueueBind(q.name, key, "amq.direct", false, nil))
+		q.send("amq.direct", key, amqp.Publishing{Body: []byte("order 17")})
+		msg, _, err := q.Get(q.name, false)
+		require.NoError(t, err)
+		require.NoError(t, msg.Reject(false))
+	}
+	q.holds(q.dead, len(keys))
+	letters := q.list()
+	for i, key := range keys {
+		assert.Equal(t, map[string]string{"idem-exchange": "amq.direct", "idem-routing-key": key}, letters[i].Headers)
+		assert.Equal(t, "sha256:4e7c19d920dec45c6bd7483f", letters[i].ID, "as in earlier releases")
+	}
+}
+
 func TestADeadLetterHasTheTimeOfItsLatestRejection(t *testing.T) {
 	t.Parallel()
 	q, start := newDeclaredQueue(t), time.Now()

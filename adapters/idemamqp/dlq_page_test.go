@@ -1,0 +1,215 @@
+package idemamqp
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/idem-go/idem/idemdlq"
+	"github.com/idem-go/idem/internal/testkit"
+	"github.com/idem-go/idem/internal/testproxy"
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// pagedQueue is a dead-letter queue with enough messages for pages. It is read through a proxy.
+type pagedQueue struct {
+	*queue
+	all     []string
+	letters *DeadLetters
+	proxy   *testproxy.Proxy
+	pages   atomic.Int32
+}
+
+func newPagedQueue(t *testing.T) *pagedQueue {
+	q := newBareQueue(t)
+	q.declareWith(q.dead, deadLetterQueueArgs())
+	return q.paged(nil)
+}
+
+func (q *queue) paged(body []byte) *pagedQueue {
+	proxy, dial := proxied(q)
+	p := &pagedQueue{queue: q, all: ids(pagesFrom + 4*pageSize), proxy: proxy, letters: NewDeadLetters(dial, q.dead, q.name, AssumeNoDeliveryLimit())}
+	msgs := withIDs(p.all...)
+	for i := range msgs {
+		msgs[i].Body = body
+	}
+	q.send("", q.dead, msgs...)
+	p.beforeFirstPage(func([]byte) {})
+	return p
+}
+
+// beforeFirstPage calls f with the first basic.consume, before the broker gets it.
+func (q *pagedQueue) beforeFirstPage(f func(request []byte)) {
+	q.proxy.SetFilters(func() (requests, responses testproxy.Filter) {
+		return func(data []byte) ([]byte, bool) {
+			if bytes.Contains(data, []byte{0, 60, 0, 20}) && q.pages.Add(1) == 1 {
+				f(data)
+			}
+			return data, false
+		}, func(data []byte) ([]byte, bool) { return data, false }
+	})
+}
+
+func (q *pagedQueue) scan(ctx context.Context, limit int) (listed []string, _ error) {
+	for letter, err := range q.letters.List(ctx, idemdlq.Filter{Limit: limit}) {
+		if err != nil {
+			return listed, err
+		}
+		listed = append(listed, letter.ID)
+	}
+	return listed, nil
+}
+
+func (q *pagedQueue) listed(limit int) []string {
+	q.Helper()
+	listed, err := q.scan(q.Context(), limit)
+	require.NoError(q, err)
+	return listed
+}
+
+func TestPagesKeepTheOrderAndRemoveOnlyWhatIsSelected(t *testing.T) {
+	t.Parallel()
+	q := newDeclaredQueue(t).paged(nil)
+	require.Equal(t, q.all, q.listed(0))
+	require.Positive(t, q.pages.Swap(0))
+	require.Equal(t, q.all[:5], q.listed(5))
+	require.Positive(t, q.pages.Load(), "pages also take what the first listing has requeued")
+
+	_, err := q.letters.Discard(t.Context(), idemdlq.Filter{IDs: q.all[105:145], Limit: 40}, nil) // ends within a page
+	require.NoError(t, err)
+	_, err = q.letters.Redrive(t.Context(), idemdlq.Filter{IDs: q.all[150:190]}, nil)
+	require.NoError(t, err)
+	q.holds(q.name, 40)
+	assert.Equal(t, slices.Concat(q.all[:105], q.all[145:150], q.all[190:]), q.listed(0))
+}
+
+func TestAClassicQueueGetsNoPages(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		autoDelete, consumed, exclusive bool
+		args                            amqp.Table
+	}{
+		"auto-delete":              {autoDelete: true},
+		"an exclusive consumer":    {consumed: true, exclusive: true},
+		"a single active consumer": {consumed: true, args: amqp.Table{"x-single-active-consumer": true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bare := newBareQueue(t)
+			_, err := bare.QueueDeclare(bare.dead, true, c.autoDelete, false, false, c.args)
+			require.NoError(t, err)
+			q := bare.paged(nil)
+			if c.consumed {
+				require.NoError(t, q.Qos(1, 0, false))
+				deliveries, err := q.Consume(q.dead, "", false, c.exclusive, false, false, nil)
+				require.NoError(t, err)
+				testkit.Receive(t, "the first dead letter", deliveries)
+				q.all = q.all[1:]
+			}
+			assert.Equal(t, q.all, q.listed(0))
+			assert.Equal(t, q.all, q.listed(0))
+			assert.Zero(t, q.pages.Load())
+		})
+	}
+}
+
+func TestLargeBodiesGetNoPages(t *testing.T) {
+	testkit.Slow(t)
+	t.Parallel()
+	q := newDeclaredQueue(t).paged(make([]byte, maxPagedBody+1))
+	assert.Equal(t, q.all, q.listed(0))
+	assert.Zero(t, q.pages.Load())
+}
+
+// A queue that requeues at its end would hide the surplus from the next listing.
+func TestAPageTakesNothingBeyondTheLimit(t *testing.T) {
+	testkit.Long(t)
+	t.Parallel()
+	q := newPagedQueue(t)
+	const limit = pagesFrom + pageSize + 10
+	for letter, err := range q.letters.List(t.Context(), idemdlq.Filter{Limit: limit}) {
+		require.NoError(t, err)
+		if letter.ID == q.all[limit-1] {
+			assert.Equal(t, len(q.all)-limit, q.state(q.dead).Messages)
+		}
+	}
+}
+
+func TestAPageTakesNothingThatArrivesDuringTheScan(t *testing.T) {
+	testkit.Long(t)
+	t.Parallel()
+	q := newPagedQueue(t)
+	q.send("", q.dead, withIDs("odd")...)
+	var listed []string
+	for letter, err := range q.letters.List(t.Context(), idemdlq.Filter{}) {
+		require.NoError(t, err)
+		if listed = append(listed, letter.ID); len(listed) == 1 {
+			q.send("", q.dead, withIDs(ids(2*pageSize)...)...)
+		}
+	}
+	assert.Equal(t, append(q.all, "odd"), listed)
+}
+
+func TestAPageEndsWhenAnotherReaderHasEmptiedTheQueue(t *testing.T) {
+	testkit.Long(t)
+	t.Parallel()
+	q := newPagedQueue(t)
+	var taken testkit.List
+	q.beforeFirstPage(func([]byte) {
+		for left := uint32(pageSize); left > 10; {
+			msg, _, err := q.Get(q.dead, true)
+			assert.NoError(t, err)
+			taken.Add(msg.MessageId)
+			left = msg.MessageCount
+		}
+	})
+	listed := q.listed(0)
+	require.NotEmpty(t, taken.Items())
+	assert.ElementsMatch(t, q.all, append(taken.Items(), listed...))
+	assert.Equal(t, listed, q.listed(0))
+}
+
+func TestAFailedPageLosesNothing(t *testing.T) {
+	testkit.Long(t)
+	t.Parallel()
+	for name, c := range map[string]struct {
+		fault   func(q *pagedQueue, interrupt func(), request []byte)
+		text    string
+		slow    bool
+		inOrder bool
+	}{
+		"a lost connection": {fault: func(q *pagedQueue, _ func(), _ []byte) { q.proxy.Cut() }},
+		// The order is kept only if the broker is quick, which needs luck.
+		"an interrupt": {text: "canceled", inOrder: testkit.SlowTier, fault: func(_ *pagedQueue, interrupt func(), _ []byte) { interrupt() }},
+		"an interrupt while the broker is paused": {text: "canceled", slow: true, fault: func(q *pagedQueue, interrupt func(), _ []byte) {
+			q.proxy.Freeze()
+			interrupt()
+		}},
+		"no deliveries": {text: "delivered nothing for 30s", slow: true, fault: func(q *pagedQueue, _ func(), request []byte) {
+			copy(request, bytes.Replace(request, []byte(q.dead), []byte(q.name+".idle"), 1))
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if c.slow {
+				testkit.Slow(t)
+			}
+			t.Parallel()
+			q := newPagedQueue(t)
+			q.declareWith(q.name+".idle", nil)
+			defer q.remove(q.name + ".idle")
+			ctx, interrupt := context.WithCancel(t.Context())
+			defer interrupt()
+			q.beforeFirstPage(func(request []byte) { c.fault(q, interrupt, request) })
+			_, err := q.scan(ctx, 0)
+			require.ErrorContains(t, err, c.text)
+			q.proxy.Restore()
+			q.holds(q.dead, len(q.all))
+			if c.inOrder {
+				assert.Equal(t, q.all, q.listed(0))
+			}
+		})
+	}
+}
