@@ -90,8 +90,10 @@ func TestRedriveKeepsWhatItCouldNotMove(t *testing.T) {
 		fails("missing", topic, 0, "UNKNOWN_TOPIC")
 		fails(dead, "missing", 0, "UNKNOWN_TOPIC")
 		fails(dead, "", 0, `its idem-origin is ""`)
-		c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DeleteRecords}, Err: kerr.PolicyViolation})
-		fails(dead, topic, 0, "POLICY_VIOLATION")
+		for _, text := range []string{"POLICY_VIOLATION", "compacted topic"} {
+			c.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DeleteRecords}, Err: kerr.PolicyViolation})
+			fails(dead, topic, 0, text)
+		}
 		fails(dead, "small", 1, "MESSAGE_TOO_LARGE")
 		c.redrive(topic, 2)
 		assert.Equal(t, []int{0, 1, 2}, []int{c.size(dead), c.size("small"), c.size(topic)})

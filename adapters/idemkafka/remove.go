@@ -2,6 +2,7 @@ package idemkafka
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -18,7 +19,11 @@ func (s *snapshot) removeSelected(ctx context.Context, filter idemdlq.Filter, ad
 	}
 	// This deletes nothing. If deleting is refused, each redrive would duplicate the first batch.
 	err = s.deleteBefore(ctx, extents[0].partition, extents[0].from)
-	if isAnyOf(err, []error{kerr.PolicyViolation, kerr.TopicAuthorizationFailed}) {
+	switch {
+	case errors.Is(err, kerr.PolicyViolation):
+		return fmt.Errorf("%w: Kafka deletes no records from a compacted topic; "+
+			"give the dead-letter topic a long retention.ms, and then cleanup.policy=delete: %w", idemdlq.ErrRefused, err)
+	case errors.Is(err, kerr.TopicAuthorizationFailed):
 		return fmt.Errorf("%w: %w", idemdlq.ErrRefused, err)
 	}
 	for i := 0; i < len(extents) && err == nil; i++ {

@@ -202,14 +202,28 @@ func (k kafkaLetters) Redrive(ctx context.Context, filter idemdlq.Filter, progre
 	return k.DeadLetters.Redrive(ctx, filter, progress)
 }
 
-// isCompacted reports false if it can't tell, as without the permission DescribeConfigs.
-func (k kafkaLetters) isCompacted(ctx context.Context, topic string) bool {
+// cleanupPolicy returns "" if it can't tell, as without the permission DescribeConfigs.
+func (k kafkaLetters) cleanupPolicy(ctx context.Context, topic string) string {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	topics, err := kadm.NewClient(k.client).DescribeTopicConfigs(ctx, topic)
-	return err == nil && len(topics) == 1 && slices.ContainsFunc(topics[0].Configs, func(c kadm.Config) bool {
-		return c.Key == "cleanup.policy" && strings.Contains(c.MaybeValue(), "compact")
-	})
+	if err != nil || len(topics) != 1 {
+		return ""
+	}
+	for _, c := range topics[0].Configs {
+		if c.Key == "cleanup.policy" {
+			return c.MaybeValue()
+		}
+	}
+	return ""
+}
+
+// checkDeletable accepts the policy "compact,delete", as Kafka does.
+func (k kafkaLetters) checkDeletable(ctx context.Context, topic string) error {
+	if k.cleanupPolicy(ctx, topic) == "compact" {
+		return fmt.Errorf("%q is compacted, so Kafka refuses to delete its records; give it a long retention.ms, and then cleanup.policy=delete", topic)
+	}
+	return nil
 }
 
 func openJetStream(ctx context.Context, addr *address, r route) (deadLetters, func(), error) {

@@ -11,7 +11,8 @@ import (
 )
 
 const dlqNames = `DLQ is the dead-letter queue, topic or stream. On JetStream it is the subject prefix of
-WithDeadLetterPrefix, and on SQS a queue's name or URL. A dead letter must meet all filters.`
+WithDeadLetterPrefix, and on SQS a queue's name or URL. A dead letter must meet all filters.
+Only --id, --cause and --sum may be repeated, and then select any of their values.`
 
 // deadLetters is the dead-letter queue of one of the five brokers.
 type deadLetters interface {
@@ -36,7 +37,8 @@ func (a *app) dlqCommand() *cobra.Command {
 	flags := cmd.PersistentFlags()
 	flags.StringVar(&a.broker, "broker", "", "the broker's `URL`, or $"+brokerVariable+"; see idem help urls")
 	flags.BoolVar(&c.route.noDeliveryLimit, "assume-no-delivery-limit", false,
-		"RabbitMQ: read a queue whose delivery limit is unknown; if it has one, listings delete messages")
+		"RabbitMQ: read a queue whose delivery limit is unknown; if it has one, listings delete messages.\n"+
+			"On RabbitMQ 4 a quorum queue's default is 20: first set the policy key delivery-limit to 2147483647")
 	c.selection.addFlags(flags)
 	cmd.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error { return c.selection.prepare(cmd.Flags()) }
 	return cmd
@@ -45,6 +47,9 @@ func (a *app) dlqCommand() *cobra.Command {
 // onQueue returns the RunE of a subcommand, which opens the queue of its argument.
 func (c *dlqCommand) onQueue(run func(context.Context) error) func(*cobra.Command, []string) error {
 	return c.action(func(ctx context.Context, args []string) error {
+		for _, repeat := range c.selection.repeats {
+			c.stderr.printf("Warning: %s. Only the last one counts.", repeat)
+		}
 		b, addr, err := c.brokerAddress()
 		if err != nil {
 			return err

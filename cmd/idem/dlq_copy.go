@@ -1,9 +1,13 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"hash"
+	"io"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -13,9 +17,10 @@ import (
 
 // letterCopy is the file of --save. It keeps only the sums of its dead letters in memory.
 type letterCopy struct {
-	file *os.File
-	rows *printer
-	sums map[string]int // on RabbitMQ two dead letters can be the same
+	file    *os.File
+	written hash.Hash // of the whole file
+	rows    *printer
+	sums    map[string]int // on RabbitMQ two dead letters can be the same
 }
 
 // createCopy refuses an existing file, which may be all that is left of an earlier discard's messages.
@@ -24,7 +29,8 @@ func createCopy(name string) (*letterCopy, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--save must name a new file that can be written: %w", err)
 	}
-	return &letterCopy{file: file, rows: newPrinter(file, true), sums: map[string]int{}}, nil
+	written := sha256.New()
+	return &letterCopy{file: file, written: written, rows: newPrinter(io.MultiWriter(file, written), true), sums: map[string]int{}}, nil
 }
 
 func (c *letterCopy) add(l idemdlq.Letter) error {
@@ -43,6 +49,23 @@ func (c *letterCopy) noteDeleted(l idemdlq.Letter) { c.sums[sumOf(l)]-- }
 // finish returns nil once the file and its name are on the disk.
 func (c *letterCopy) finish() error {
 	return cmp.Or(c.rows.flush(), c.file.Sync(), c.file.Close(), syncFolder(filepath.Dir(c.file.Name())))
+}
+
+// verify returns nil if the file of that name still has exactly what was written.
+func (c *letterCopy) verify() error {
+	file, err := os.Open(c.file.Name())
+	if err != nil {
+		return fmt.Errorf("the copy can't be read: %w", err)
+	}
+	defer file.Close()
+	found := sha256.New()
+	if _, err := io.Copy(found, file); err != nil {
+		return err
+	}
+	if !bytes.Equal(found.Sum(nil), c.written.Sum(nil)) {
+		return fmt.Errorf("the copy %q has changed; to keep a dead letter, repeat the command with narrower filters and another file", file.Name())
+	}
+	return nil
 }
 
 func syncFolder(name string) error {

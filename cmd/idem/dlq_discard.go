@@ -33,7 +33,8 @@ func (c *dlqCommand) discardCommand() *cobra.Command {
 The command first writes the selected dead letters to a new file, as "list --body --json" prints
 them, with one value of a repeated header. It then asks, and deletes only what the file has. No
 command restores the file. If a discard is interrupted, keep its file, and repeat it with another.
-If some dead letters have gone meanwhile, the exit code is 3.
+If some dead letters have gone meanwhile, the exit code is 3. If you change or remove the file
+during the question, nothing is deleted.
 
 Nothing is deleted if an --id names several dead letters: add --sum or --all. Nor is anything deleted
 if a message may be live, because it has no origin, comes from DLQ itself, or has merely expired
@@ -42,7 +43,7 @@ on RabbitMQ: check the queue's name, and add --assume-dead.
 Kafka deletes only from the start of a partition. If other dead letters are in the way, the command
 says how many to redrive first. On RabbitMQ and SQS, the limits of list apply.`,
 		Example: `  idem dlq discard orders.dead --id order-603 --save repaired.jsonl
-  idem dlq discard orders.dead --cause 5bedb511 --save hopeless.jsonl`,
+  idem dlq discard orders.dead --cause 5bedb511 --save invalid.jsonl`,
 		Args:    cobra.ExactArgs(1),
 		PreRunE: func(*cobra.Command, []string) error { return d.checkFlags() },
 		RunE:    c.onQueue(d.run),
@@ -58,6 +59,8 @@ func (d *dlqDiscard) checkFlags() error {
 	switch {
 	case d.save == "" || d.save == "-":
 		return fmt.Errorf("--save is %q, but must name a new file for the copy", d.save)
+	case len(d.selection.repeats) > 0: // without its first value, the filter would delete too much
+		return errors.New(d.selection.repeats[0])
 	case !d.all && !d.selection.filter().Selective():
 		return errors.New("a discard needs --all, or a filter other than --limit")
 	}
@@ -76,6 +79,9 @@ func (d *dlqDiscard) run(ctx context.Context) error {
 		d.reportEmpty()
 		return cmp.Or(saved.remove(), d.report("Discarded", 0, "dead letter"))
 	}
+	if err := saved.verify(); err != nil { // a changed file is the user's, so it stays
+		return fmt.Errorf("nothing was deleted: %w", err)
+	}
 
 	// The copy is the only filter, so a dead letter that has arrived during the question stays.
 	progress := d.newProgress("Discarded")
@@ -89,7 +95,8 @@ func (d *dlqDiscard) run(ctx context.Context) error {
 	case err != nil: // a deletion may have taken effect without a response, so the copy stays even if none was counted
 		d.stderr.printf("Keep %q, which has all that was deleted. To go on, repeat the command with another file.", d.save)
 	case discarded < saved.count():
-		err = exitErrorf(exitNotFound, "didn't find %d of the %s in %q again; another command may have moved them, or be reading them",
+		err = exitErrorf(exitNotFound, "didn't find %d of the %s in %q again; the broker may have deleted them at a delivery limit "+
+			"or because they expired, or another reader has them; keep the file",
 			saved.count()-discarded, counted(saved.count(), "dead letter"), d.save)
 	}
 	return cmp.Or(err, d.report("Discarded", int64(discarded), "dead letter"))
@@ -118,8 +125,11 @@ func (d *dlqDiscard) saveAndAsk(ctx context.Context, saved *letterCopy) error {
 	if err := saved.finish(); err != nil {
 		return err
 	}
-	if d.kind == kafka {
-		if err := d.checkAtStart(ctx, saved); err != nil {
+	if letters, ok := d.queue.(kafkaLetters); ok {
+		if err := letters.checkDeletable(ctx, d.route.from); err != nil {
+			return fmt.Errorf("nothing was deleted: %w", err)
+		}
+		if err := d.checkAtStart(ctx, saved, found.newest); err != nil {
 			return err
 		}
 	}
@@ -189,7 +199,7 @@ func (d *dlqDiscard) checkBeyondLimit(ctx context.Context) error {
 
 // checkAtStart finds, before the question, what Kafka's Discard would refuse. Its advice never redrives a
 // selected dead letter.
-func (d *dlqDiscard) checkAtStart(ctx context.Context, saved *letterCopy) error {
+func (d *dlqDiscard) checkAtStart(ctx context.Context, saved *letterCopy, newest time.Time) error {
 	const refusal = "nothing was deleted: Kafka deletes only from the start of a partition, and %s is behind a dead letter that isn't selected; "
 	blocked := map[string]bool{} // by partition
 	var deletable int
@@ -208,10 +218,27 @@ func (d *dlqDiscard) checkAtStart(ctx context.Context, saved *letterCopy) error 
 			return fmt.Errorf(refusal+"first discard the selected ones before it, by adding --limit %d", l.ID, deletable)
 		default:
 			// Without --before, dead letters that come back to an earlier partition would use up the limit.
-			before := others.newest.Add(time.Millisecond).UTC().Format(time.RFC3339Nano)
 			return fmt.Errorf(refusal+`unless "idem dlq list" shows a repaired one above it, in any partition, `+
-				`run "idem dlq redrive %s --limit %d --before %s" once, and then this command again`, l.ID, d.route.from, others.count, before)
+				`run "idem dlq redrive %s --limit %d --before %s" once, and then this command again%s`,
+				l.ID, d.route.from, others.count, justAfter(others.newest), d.adviseBefore(newest))
 		}
 	}
 	return nil
 }
+
+// adviseBefore returns the end of the advice to repeat a discard after a redrive. A redriven message that
+// fails again gets a new time, and perhaps a new error, so the same filters could then select it too.
+func (d *dlqDiscard) adviseBefore(newest time.Time) string {
+	switch before := d.selection.before; {
+	case d.selection.ids != nil && !d.all: // a second dead letter of an id is refused
+		return ""
+	case !before.isSet():
+		return ", adding --before " + justAfter(newest)
+	case before.isOpen():
+		return fmt.Sprintf(", with --before %s in place of %s", justAfter(newest), before.text)
+	}
+	return ""
+}
+
+// justAfter returns the next time that a Kafka record can have.
+func justAfter(t time.Time) string { return t.Add(time.Millisecond).UTC().Format(time.RFC3339Nano) }

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -129,6 +130,7 @@ func TestADiscardTakesNoSubstituteForWhatHasGone(t *testing.T) {
 
 	screen, code := term.answer("y\n")
 	require.Equal(t, exitNotFound, code, screen)
+	require.Contains(t, screen, "delivery limit")
 	require.Equal(t, []string{"twin"}, q.left(t))
 	require.Equal(t, map[string]string{"gone": "{}", "twin": "\xff\x00"}, savedBodies(t, file))
 }
@@ -156,6 +158,29 @@ func TestWithoutACopyOrConsentNothingIsDiscarded(t *testing.T) {
 	q.run(t, exitFailed, q.discard(file, "--all", "--yes")...)
 	require.Contains(t, savedBodies(t, file), "earlier")
 	require.Len(t, q.left(t), 1)
+}
+
+func TestNothingIsDiscardedIfTheCopyChangesDuringTheQuestion(t *testing.T) {
+	t.Parallel()
+	q := filledStream(t, 3, 10)
+	for name, change := range map[string]func(file, text string) error{
+		"removed":     func(file, _ string) error { return os.Remove(file) },
+		"a line less": func(file, text string) error { return os.Truncate(file, int64(strings.LastIndex(text, `{"id"`))) },
+		"replaced, with the same size": func(file, text string) error {
+			return errors.Join(os.Remove(file), os.WriteFile(file, []byte(strings.ToUpper(text)), 0o600))
+		},
+	} {
+		file := newCopyName(t)
+		term := q.onTerminal(t, q.discard(file, "--all")...)
+		require.True(t, term.awaitQuestion())
+		text, err := os.ReadFile(file)
+		require.NoError(t, err)
+		require.NoError(t, change(file, string(text)))
+		screen, code := term.answer("y\n")
+		require.Equal(t, exitFailed, code, name)
+		require.Contains(t, screen, "nothing was deleted: the copy", name)
+		require.Len(t, q.left(t), 3, name)
+	}
 }
 
 // failingDiscard is a queue whose Discard ends with err, after it has counted so many deletions.

@@ -20,18 +20,38 @@ type selection struct {
 	since, before     moment
 	limit             int
 
-	undated int // how many dead letters were left out only because they have no time
+	repeats []string // describes each value of a filter that has replaced another
+	undated int      // how many dead letters were left out only because they have no time
 }
 
 func (s *selection) addFlags(flags *pflag.FlagSet) {
 	flags.StringArrayVar(&s.ids, "id", nil, "only those with this `id` or message id; may be repeated")
-	flags.StringVar(&s.origin, "origin", "", "only those whose origin is this `name`, or goes on with / or @")
+	flags.StringVar(&s.origin, "origin", "", "only those whose origin is this `NAME`, or begins with NAME/ or NAME@")
 	flags.StringArrayVar(&s.causes, "cause", nil, "only those of the cause with this `id`, from idem dlq stats; may be repeated")
 	flags.StringVar(&s.errorText, "error", "", "only those whose error contains this `text`")
 	flags.Var(&s.since, "since", "only those from this `time` on: RFC 3339, or an age such as 90m or 7d")
 	flags.Var(&s.before, "before", "only those before this `time`: RFC 3339, or an age")
 	flags.StringArrayVar(&s.sums, "sum", nil, "only those with this `hash`, from idem dlq list --body; may be repeated")
 	flags.IntVar(&s.limit, "limit", 0, "at most this `number` of them")
+	// --limit may be repeated, since the advice on Kafka adds one.
+	for _, name := range []string{"origin", "error", "since", "before"} {
+		flag := flags.Lookup(name)
+		flag.Value = singleValue{flag.Value, flag, &s.repeats}
+	}
+}
+
+// singleValue notes when a flag gets a second value, for which pflag silently drops the first.
+type singleValue struct {
+	pflag.Value
+	flag    *pflag.Flag
+	repeats *[]string
+}
+
+func (v singleValue) Set(text string) error {
+	if v.flag.Changed && text != v.String() {
+		*v.repeats = append(*v.repeats, fmt.Sprintf("--%s is both %q and %q, but takes one value", v.flag.Name, v.String(), text))
+	}
+	return v.Value.Set(text)
 }
 
 // prepare checks the flags once they are parsed.
@@ -106,17 +126,27 @@ func (s *selection) conditions() (words string) {
 
 // checkFound returns an error if the filters, or one of their values, have selected nothing.
 func (s *selection) checkFound(queue string, found *survey) error {
+	var hint string
+	if s.hasTextOfStats() {
+		hint = `; to select a row of "idem dlq stats", pass its first column to --cause`
+	}
 	switch {
 	case len(found.unseenIDs) > 0:
 		return exitErrorf(exitNotFound, "the filter selects no dead letter of %q with the id %q", queue, found.unseenIDs)
 	case len(found.unseenCauses) > 0:
-		return exitErrorf(exitNotFound, "the filter selects no dead letter of %q with the cause %q", queue, found.unseenCauses)
+		return exitErrorf(exitNotFound, "the filter selects no dead letter of %q with the cause %q%s", queue, found.unseenCauses, hint)
 	case len(found.unseenSums) > 0:
 		return exitErrorf(exitNotFound, "the filter selects no dead letter of %q with the sum %q", queue, found.unseenSums)
 	case found.count == 0 && s.filter().Selective():
-		return exitErrorf(exitNotFound, "%q has no dead letter%s", queue, s.conditions())
+		return exitErrorf(exitNotFound, "%q has no dead letter%s%s", queue, s.conditions(), hint)
 	}
 	return nil
+}
+
+// hasTextOfStats reports whether a filter looks like an error that stats has masked or shortened.
+func (s *selection) hasTextOfStats() bool {
+	isText := func(id string) bool { return strings.Trim(id, "0123456789abcdef") != "" }
+	return slices.ContainsFunc(s.causes, isText) || strings.Contains(s.errorText, "*") || strings.Contains(s.errorText, errorGap)
 }
 
 const day = 24 * time.Hour
@@ -147,6 +177,9 @@ func (m *moment) String() string { return m.text }
 func (m *moment) Type() string { return "time" }
 
 func (m *moment) isSet() bool { return m.text != "" }
+
+// isOpen reports whether, as --before, it could select newer dead letters when the command is repeated.
+func (m *moment) isOpen() bool { return m.isAge || m.at.After(time.Now()) }
 
 func parseAge(text string) (time.Duration, error) {
 	if number, inDays := strings.CutSuffix(text, "d"); inDays {

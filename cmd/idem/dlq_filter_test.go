@@ -97,3 +97,33 @@ func TestALetterWithoutATimeIsNeitherOldNorNew(t *testing.T) {
 	require.Equal(t, []string{"dated"}, field(q.json(t, 0, q.list("--since", "1h")...), "read_id"))
 	require.Contains(t, q.run(t, exitNotFound, q.list("--before", "1h")...).stderr, "Left out 1 dead letter without a time")
 }
+
+func TestARepeatedFilterStopsOnlyADiscard(t *testing.T) {
+	t.Parallel()
+	q := newRedisStreams(t)
+	q.addAged(t, "m1", time.Hour)
+	for name, values := range map[string][2]string{
+		"--error": {"refund", "customer"}, "--origin": {"other", q.origin}, "--since": {"1m", "1d"}, "--before": {"1d", "1m"},
+	} {
+		flags := []string{name, values[0], name, values[1]}
+		want := fmt.Sprintf("%s is both %q and %q", name, values[0], values[1])
+		require.Contains(t, q.run(t, exitUsage, q.discard("copy", append(flags, "--yes")...)...).stderr, want)
+		listing := q.run(t, 0, q.list(flags...)...)
+		require.Contains(t, listing.stderr, "Warning: "+want)
+		require.Contains(t, listing.stdout, "m1")
+	}
+	q.run(t, 0, q.discard("copy", strings.Fields("--since 1d --since 1d --limit 2 --limit 1 --yes")...)...)
+	require.Empty(t, q.left(t))
+}
+
+func TestTheTextOfACauseLeadsToItsID(t *testing.T) {
+	t.Parallel()
+	q := newRedisStreams(t)
+	q.addAged(t, "m1", time.Hour)
+	text := field(q.json(t, 0, "dlq", "stats", q.dead), "error")[0]
+	for flag, hinted := range map[string]bool{
+		"--error=" + text: true, "--cause=" + text: true, "--error=no ... customer": true, "--error=refund": false, "--cause=0123abcd": false,
+	} {
+		assert.Equal(t, hinted, strings.Contains(q.run(t, exitNotFound, q.list(flag)...).stderr, "first column to --cause"), flag)
+	}
+}

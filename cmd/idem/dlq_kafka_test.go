@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 	"time"
@@ -59,4 +60,45 @@ func TestARedriveToACompactedTopicWarns(t *testing.T) {
 	})
 	require.Contains(t, q.run(t, exitUsage, "dlq", "redrive", q.dead, "--to", q.origin).stderr, warning)
 	require.Contains(t, q.run(t, 0, "dlq", "redrive", q.dead, "--yes").stderr, "compacted")
+}
+
+func TestKafkasAdviceDoesNotWidenASelection(t *testing.T) {
+	t.Parallel()
+	for before, needsNew := range map[string]bool{"": true, "--before 0s": true, "--before 2999-01-01T00:00:00Z": true, "--before NOW": false} {
+		q := newKafka(t)
+		q.reject("old", "used before", "{}")
+		q.rejectAll(messageIDs(3), "used before", "{}")
+		since := field(q.json(t, 0, q.list()...), "time")[1]
+		before = strings.Replace(before, "NOW", time.Now().Format(time.RFC3339Nano), 1)
+		discard := func() []string {
+			return q.discard("copy", strings.Fields("--yes --error used --since "+since+" "+before)...)
+		}
+		redrive, again, _ := strings.Cut(q.run(t, exitFailed, discard()...).stderr, `" once`)
+		_, redrive, _ = strings.Cut(redrive, `run "idem `)
+		q.run(t, 0, strings.Fields(redrive+" --yes")...)
+		q.consume(1, "used before")
+
+		before = cmp.Or(beforeFlag.FindString(again), before)
+		q.run(t, 0, discard()...)
+		require.Equal(t, []string{"old"}, q.left(t), before)
+		require.Equal(t, needsNew, beforeFlag.MatchString(again), again)
+	}
+}
+
+func TestACompactedDeadLetterTopicIsNamedBeforeTheQuestion(t *testing.T) {
+	t.Parallel()
+	q, client := newKafkaWithClient(t)
+	q.reject("m1", "no such customer", "{}")
+	warning := `"` + q.dead + `" is compacted`
+	setPolicy := func(policy string, warns bool) {
+		_, err := kadm.NewClient(client).AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "cleanup.policy", Value: &policy}}, q.dead)
+		require.NoError(t, err)
+		testkit.Eventually(t, "the redrive's question is to follow the policy "+policy, func() bool {
+			return strings.Contains(q.run(t, exitUsage, q.redrive()...).stderr, warning) == warns
+		})
+	}
+	setPolicy("compact", true)
+	require.Contains(t, q.run(t, exitFailed, q.discard("copy", "--all")...).stderr, warning)
+	setPolicy("compact,delete", false)
+	q.run(t, 0, q.discard("copy", "--all", "--yes")...)
 }

@@ -26,7 +26,7 @@ func (c *dlqCommand) listCommand() *cobra.Command {
 RabbitMQ and SQS show a message only by delivering it. There, the dead letters that a listing has
 passed are hidden from others until it ends, and it keeps a receipt for each: use --limit.`,
 		Example: `  idem dlq list orders.dead --limit 20
-  idem dlq list orders.dead --id order-17 --body`,
+  idem dlq list orders.dead --id order-17 --body --json`,
 		Args: cobra.ExactArgs(1),
 		RunE: c.onQueue(func(ctx context.Context) error { return c.runList(ctx, withBody) }),
 	}

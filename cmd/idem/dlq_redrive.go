@@ -29,6 +29,9 @@ to its topic unless --to is given. On Kafka, JetStream and Redis every consumer 
 messages again, and skips them only while it remembers their ids. In a compacted Kafka topic, a
 redriven record replaces the newer values of its key.
 
+A redriven message runs after newer ones, and can overwrite what they have written. Let the handler
+compare a version in the body, or discard such a message.
+
 All selected messages go to --to, whatever their origin. The question counts them by origin, on
 RabbitMQ and SQS only the first 1,000. It warns if some came from elsewhere, or are so old that a
 guard may have forgotten them. With --yes there is no warning beforehand.
@@ -36,10 +39,11 @@ guard may have forgotten them. With --yes there is no warning beforehand.
 A dead letter is removed after the broker has confirmed the new message. An interrupted redrive
 loses nothing. Repeat it soon, since a message may then arrive twice, with the same id.
 
-A replica that saw a message fail within the last hour, but did not reject it, still counts those
-failures, and may give it only one attempt. On Kafka and under Watermill, where a redrive looks like
-a redelivery, it gives it none if its own rejection failed in the last 35 seconds, or if the last two
-runs there lost their delivery. Redrive such a message again.`,
+If a message comes straight back although its cause is fixed, redrive it again. A replica that saw
+the message fail within the last hour, but did not reject it, still counts those failures, and may
+give it only one attempt. On Kafka and under Watermill, a replica may even reject the message without
+running it. That happens if the replica failed to reject it in the last 35 seconds, or lost the
+delivery during each of its last two runs.`,
 		Example: `  idem dlq redrive orders.dead --to orders --limit 1
   idem dlq redrive orders.dead --to orders --cause 5152df98 --since 7d --yes`,
 		Args:    cobra.ExactArgs(1),
@@ -54,7 +58,7 @@ runs there lost their delivery. Redrive such a message again.`,
 
 func (c *dlqCommand) prepareRedrive() error {
 	c.route.redrive = true
-	if before := c.selection.before; c.route.copy && (before.isAge || before.at.After(time.Now())) {
+	if before := c.selection.before; c.route.copy && before.isOpen() {
 		return fmt.Errorf("--before is %q, but with --copy must be a past time in RFC 3339, so that a discard can select the same dead letters", before.text)
 	}
 	return nil
@@ -114,7 +118,7 @@ func (c *dlqCommand) adviseRepeat() {
 func (c *dlqCommand) adviseDiscard() {
 	which := "the --id of each"
 	if c.selection.causes != nil && c.selection.before.isSet() && c.selection.limit == 0 {
-		which = "the same filters, including --before " + c.selection.before.text + ", and a --cause for each hopeless cause"
+		which = "the same filters, including --before " + c.selection.before.text + ", and a --cause for each cause whose messages must never run"
 	}
 	c.stderr.printf(`The dead letters stay, and a later redrive would send them again. Now run "idem dlq discard" with %s. `+
 		"If that is refused, redrive all within the window.", which)
@@ -205,12 +209,15 @@ func (c *dlqCommand) warnOfAge(found *survey, someUnseen bool) {
 
 // warnOfCompaction is for the question. The redrive logs this too, but only once it has begun.
 func (c *dlqCommand) warnOfCompaction(ctx context.Context, letters kafkaLetters, counts origins) {
+	if err := letters.checkDeletable(ctx, c.route.from); err != nil && !c.route.copy {
+		c.stderr.printf("Warning: %v.", err)
+	}
 	targets := slices.Sorted(maps.Keys(counts))
 	if c.route.to != "" {
 		targets = []string{c.route.to}
 	}
 	for _, topic := range targets {
-		if letters.isCompacted(ctx, topic) {
+		if strings.Contains(letters.cleanupPolicy(ctx, topic), "compact") {
 			c.stderr.printf("Warning: %q is compacted. A redriven record replaces the newer values of its key, which Kafka then deletes.", topic)
 		}
 	}

@@ -18,7 +18,8 @@ func (c *dlqCommand) statsCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "stats DLQ",
 		Short: "Count dead letters by cause",
-		Long: `Count dead letters by cause, and leave them in the queue. Pass a row's id to --cause.
+		Long: `Count dead letters by cause, and leave them in the queue. To select the dead letters of a row,
+pass its first column to --cause.
 
 ` + dlqNames + `
 

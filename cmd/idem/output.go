@@ -103,9 +103,7 @@ func (p *printer) flush() error {
 			return err
 		}
 	}
-	for line := range strings.Lines(p.lines.String()) {
-		fmt.Fprintln(p.out, fit(strings.TrimSuffix(line, "\n"), p.width)) // Flush returns the error
-	}
+	fmt.Fprint(p.out, fit(p.lines.String(), p.width)) // Flush returns the error
 	p.lines.Reset()
 	return outputError(p.out.Flush())
 }
@@ -113,20 +111,47 @@ func (p *printer) flush() error {
 // errorMark precedes an error at the end of a row. No cell has a control character.
 const errorMark = "\x00"
 
-// fit moves the error of a row that is too wide to a line of its own. If that is too wide as well, it
-// keeps its start and its end, either of which may have the cause.
-func fit(line string, width int) string {
-	const indent, gap, minWidth = "  ", " ... ", 20
-	start, cause, marked := strings.Cut(line, errorMark)
-	if !marked || width < minWidth || utf8.RuneCountInString(start+cause) <= width {
-		return start + cause
+const errorIndent, errorGap = "  ", " ... "
+
+// fit moves the error of each row that is too wide to a line of its own. It shortens the error to that
+// line, unless errors of different causes would then look the same.
+func fit(table string, width int) string {
+	const minWidth = 20
+	if width < minWidth {
+		return strings.ReplaceAll(table, errorMark, "")
 	}
-	if runes := []rune(cause); len(indent)+len(runes) > width {
-		room := width - len(indent+gap)
-		tail := room / 4
-		cause = string(runes[:room-tail]) + gap + string(runes[len(runes)-tail:])
+	lines := strings.Split(table, "\n")
+	seen, ambiguous := map[string]cause{}, map[string]bool{} // by shortened error
+	for _, line := range lines {
+		_, text, _ := strings.Cut(line, errorMark)
+		short, cause := shorten(text, width), causeOf(text)
+		if other, ok := seen[short]; ok && other != cause {
+			ambiguous[short] = true
+		}
+		seen[short] = cause
 	}
-	return strings.TrimRight(start, " ") + "\n" + indent + cause
+	for i, line := range lines {
+		start, text, marked := strings.Cut(line, errorMark)
+		if marked && utf8.RuneCountInString(start+text) > width {
+			start = strings.TrimRight(start, " ") + "\n" + errorIndent
+		}
+		if short := shorten(text, width); !ambiguous[short] {
+			text = short
+		}
+		lines[i] = start + text
+	}
+	return strings.Join(lines, "\n")
+}
+
+// shorten keeps the start and the end of an error, either of which may have the cause.
+func shorten(text string, width int) string {
+	runes := []rune(text)
+	if len(errorIndent)+len(runes) <= width {
+		return text
+	}
+	room := width - len(errorIndent+errorGap)
+	tail := room / 4
+	return string(runes[:room-tail]) + errorGap + string(runes[len(runes)-tail:])
 }
 
 func outputError(err error) error {

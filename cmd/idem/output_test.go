@@ -44,6 +44,22 @@ func TestALongErrorFitsATerminal(t *testing.T) {
 	require.Equal(t, "17  orders  publishing to the topic has failed: unknown topic", fit(line, 0))
 }
 
+func TestErrorsOfDifferentCausesLookDifferent(t *testing.T) {
+	table := func(constraints ...string) string {
+		var out strings.Builder
+		p := newPrinter(&out, false)
+		p.width = 80
+		for _, name := range constraints {
+			text := `ERROR: insert or update on table "orders" violates foreign key constraint "` + name + `_id_fkey" (SQLSTATE 23503)`
+			require.NoError(t, p.print(causeRow{Error: cause(text)}))
+		}
+		require.NoError(t, p.flush())
+		return out.String()
+	}
+	require.Regexp(t, "(?s)customer.*product", table("customer", "product"))
+	require.NotContains(t, table("shard1", "shard2"), "shard", "errors of one cause stay short")
+}
+
 func TestASlowRunShowsProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
