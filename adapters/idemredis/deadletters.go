@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -114,9 +112,6 @@ func (e entry) letter() idemdlq.Letter {
 	body := fields[BodyField]
 	delete(fields, BodyField)
 	letter := adapter.NewLetter(e.id, fields, []byte(body))
-	digits, _, _ := strings.Cut(e.id, "-")
-	if milliseconds, err := strconv.ParseInt(digits, 10, 64); err == nil {
-		letter.Time = time.UnixMilli(milliseconds)
-	}
+	letter.Time = timeOfEntry(e.id)
 	return letter
 }
