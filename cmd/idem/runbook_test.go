@@ -57,7 +57,7 @@ func (s step) args() (args []string) {
 }
 
 func (s step) exitCode() int {
-	if strings.HasPrefix(s.screen, "idem: ") {
+	if strings.HasPrefix(strings.TrimSpace(s.screen), "idem: ") {
 		return exitFailed
 	}
 	return 0
@@ -70,7 +70,7 @@ func incident(t *testing.T) (onKafka, onRedis, downstream *queues) {
 	handled(t, d.store, messageClaim("order-17"))
 	begun(t, d.store, idemstore.Claim{ID: idemstore.NewID("http", "pay", "alice", "key-4"), Token: idemstore.NewToken()})
 	d.stick(t, client)
-	q.rejectAll([]string{"order-21", "order-22", "order-23"}, "no such customer", "{}")
+	q.rejectAll([]string{"order-21", "order-22", "order-24"}, "", "{}")
 	q.env = append(q.env, d.env...)
 
 	server := startRedis(t)
@@ -109,12 +109,19 @@ func TestTheRunbookIsTrue(t *testing.T) {
 		advised = beforeFlag.FindString(screen)
 		require.Equal(t, step.exitCode(), code, screen)
 		require.Regexp(t, step.pattern(), words(screen), "idem %s\n%s", step.command, screen)
+		if step.command == "dlq redrive orders.dead" {
+			onKafka.failAgain(t, "order-21", "order-24")
+		}
 	}
 	require.Empty(t, downstream.left(t))
-	for q, redriven := range map[*queues][]string{onKafka: {"order-21", "order-23"}, onRedis: {"order-1", "order-7"}} {
-		require.Empty(t, q.left(t))
-		require.Equal(t, len(redriven), q.count())
-		q.consume(len(redriven), "it has run")
-		require.Equal(t, redriven, q.left(t))
-	}
+	require.Empty(t, onKafka.left(t))
+	onRedis.failAgain(t, "order-1", "order-7")
+}
+
+// failAgain requires that exactly these messages were redriven, and that no dead letter is left. It rejects them again.
+func (q *queues) failAgain(t *testing.T, redriven ...string) {
+	require.Empty(t, q.left(t))
+	require.Equal(t, len(redriven), q.count())
+	q.consume(len(redriven), "")
+	require.Equal(t, redriven, q.left(t))
 }
