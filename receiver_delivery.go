@@ -23,7 +23,8 @@ import (
 //   - for deadlines and rebalances: [Extender], [WaitLimiter], [RunLimiter]
 //   - to follow the Receiver: [RunListener], [GroupListener], [PostponeListener], [DoneListener]
 //
-// If a delivery has the method SentAt() time.Time, the Receiver calls it for [Event.SentAt].
+// If a delivery has the method SentAt() time.Time, a Receiver with Observe calls it once, when the
+// delivery arrives, for [Event.SentAt].
 //
 // For a source that acks on receipt, use [AutoAck].
 type Delivery interface {

@@ -98,7 +98,7 @@ func (t *task[D]) observe(result Result, reason string, err error) {
 	}()
 	e := Event{
 		Result: result, Reason: reason, Err: err, System: "unknown", Name: t.id.Destination, ID: t.id.ID,
-		Attempt: t.run.number, SentAt: sentAt(t.d),
+		Attempt: t.run.number, SentAt: t.sentAt,
 	}
 	if d, ok := Delivery(t.d).(SystemNamer); ok {
 		e.System = d.System()
@@ -114,17 +114,23 @@ func (t *task[D]) observe(result Result, reason string, err error) {
 	t.r.Observe(t.handlerCtx, e)
 }
 
-// sentAt returns the value of [Event.SentAt].
-func sentAt(d Delivery) time.Time {
-	dated, ok := d.(interface{ SentAt() time.Time })
+// readSentAt finds the value of [Event.SentAt]. It is called on arrival, since the last event follows
+// the ack, after which a client may reuse the message's memory.
+func (t *task[D]) readSentAt() {
+	dated, ok := Delivery(t.d).(interface{ SentAt() time.Time })
 	if !ok {
-		return time.Time{}
+		return
 	}
-	if r, ok := d.(RedeliveryReporter); ok && r.Redelivered() {
-		return time.Time{}
+	// t.log.recover would log a line for each message, and then hide the stack of a handler's panic.
+	defer func() {
+		if v := recover(); v != nil {
+			t.log.write(throttled(&t.r.logged.sentAt, slog.LevelError), "idem: SentAt panicked", slog.Any("panic", v))
+		}
+	}()
+	if d, ok := dated.(RedeliveryReporter); ok && d.Redelivered() {
+		return
 	}
 	if sent := dated.SentAt(); sent.UTC().Year() > 1970 {
-		return sent
+		t.sentAt = sent
 	}
-	return time.Time{}
 }

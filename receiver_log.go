@@ -24,7 +24,7 @@ const logInterval = time.Minute
 type logLimits struct {
 	missingID, unreachableAttempts, guardedFingerprint atomic.Bool // once
 
-	failure, transient, failing, slow, lost, overtaken, arrivedAcked, redelivered, brokerError backoff.Throttle
+	failure, transient, failing, slow, lost, overtaken, arrivedAcked, redelivered, brokerError, sentAt backoff.Throttle
 
 	inboxes inboxrun.Limits
 }

@@ -17,6 +17,7 @@ type task[D Delivery] struct {
 	d       D
 	id      Identity
 	arrived time.Time
+	sentAt  time.Time // only for Observe; may be zero
 
 	stopCtx    context.Context // after its end no run begins
 	handlerCtx context.Context // may last longer, by Drain
@@ -63,6 +64,9 @@ func newTask[D Delivery](stopCtx, handlerCtx context.Context, r *Receiver[D], d 
 	t.log = deliveryLog{ctx: handlerCtx, id: &t.id, logger: r.Logger, limits: &r.logged}
 	t.claim = heldClaim{guard: r.Guard, log: &t.log}
 	t.idErr = t.identify()
+	if r.Observe != nil {
+		t.readSentAt()
+	}
 	t.watchForLoss()
 	if r.monitor().add(&t.activity, t.id) {
 		time.AfterFunc(watchInterval, r.runWatchdog)

@@ -2,6 +2,8 @@ package receivertest
 
 import (
 	"context"
+	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -48,4 +50,33 @@ func TestWithoutObserveSentAtIsNotCalled(t *testing.T) {
 	d := &dated{AutoAck: NewAutoAck("a", ID)}
 	require.NoError(t, r.Receive(t.Context(), d))
 	require.Zero(t, d.calls)
+}
+
+// pooled gives up its message with the ack, as a client with a pool of buffers does.
+type pooled struct {
+	*AutoAck[string]
+	sent *time.Time
+}
+
+func (d *pooled) SentAt() time.Time { return *d.sent }
+
+func (d *pooled) Ack(ctx context.Context) error {
+	d.sent = nil
+	return d.AutoAck.Ack(ctx)
+}
+
+func TestSentAtIsReadOnArrivalAndItsPanicCostsNoEvent(t *testing.T) {
+	var got []time.Time
+	var log strings.Builder
+	r := Receiver[*pooled]{
+		Handle:  func(context.Context, *pooled) error { return nil },
+		Observe: func(_ context.Context, e Event) { got = append(got, e.SentAt) },
+		Logger:  slog.New(slog.NewTextHandler(&log, nil)),
+	}
+	sent := time.Now()
+	for _, at := range []*time.Time{&sent, nil, nil} {
+		require.NoError(t, r.Receive(t.Context(), &pooled{NewAutoAck("a", ID), at}))
+	}
+	require.Equal(t, []time.Time{sent, {}, {}}, got)
+	require.Equal(t, 1, strings.Count(log.String(), "SentAt panicked"))
 }
