@@ -66,6 +66,7 @@ func TestDashboardAndAlertsUseOnlyNamesThatExist(t *testing.T) {
 
 func TestEachPanelHasTheOptionsThatGrafanaRequires(t *testing.T) {
 	dashboard := readDoc(t, "../../docs/grafana.json")
+	require.Equal(t, 1, strings.Count(dashboard, `"annotations":`), "the dashboard itself needs this field")
 	panels := len(findAll(t, `"type": "(timeseries)"`, dashboard))
 	for _, option := range []string{"displayMode", "placement", "showLegend", "calcs", "sort"} {
 		require.Equal(t, panels, strings.Count(dashboard, `"`+option+`":`), "panels with %s", option)
