@@ -67,7 +67,9 @@ func BenchmarkPoison(b *testing.B) {
 func BenchmarkScan(b *testing.B) {
 	few := testkit.ByTier(20, 1000, 1000)
 	var took, cpu [2]float64
+	var rounds float64
 	for range testkit.Rounds(b) {
+		rounds++
 		for i, n := range []int{few, 10 * few} {
 			q := newDeclaredQueue(b)
 			q.send("", q.dead, withIDs(ids(n)...)...)
@@ -83,7 +85,7 @@ func BenchmarkScan(b *testing.B) {
 	b.ReportMetric(took[1]/took[0], "time-ratio")
 	if cpu[0] > 0 {
 		b.ReportMetric(cpu[1]/cpu[0], "broker-cpu-ratio")
-		b.ReportMetric(cpu[1]/float64(b.N), "broker-cpu-s/long-scan")
+		b.ReportMetric(cpu[1]/rounds, "broker-cpu-s/long-scan")
 	}
 }
 
