@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Event is the result of one run of a handler, or of a delivery or request that ended
-// without a run, or after its last one. See [Receiver.Observe].
+// Event is the result of one run of a handler. There is also an Event if a delivery or request ends
+// without a run, or some time after its last run. See [Receiver.Observe].
 //
 // # Reasons
 //

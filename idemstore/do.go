@@ -22,8 +22,9 @@ var doState = inboxState{retries: freeRetries{needsID: true}}
 //   - An error for which [idem.IsTransient] is true is no fault of the message, so don't count it
 //     as an attempt. It tells of an outage of the database, a wrong set-up, or a cancelled ctx.
 //     Lost connections, conflicts, a full disk and timeouts after a wait for a connection are transient
-//     as often as Inbox says, if the message has an id. In your own loop, Do can't tell a redrive from
-//     a retry, so a message's counts last until an hour after its last such failure.
+//     only if the message has an id, and only a limited number of times, which [Inbox] lists. Do forgets
+//     those counts an hour after the message's last such failure. In your own loop, a redrive doesn't
+//     reset them, since Do can't tell it from a retry.
 //   - [ErrMismatch] is final: see [WithDoFingerprint].
 //   - Any other error is a failed attempt. After a few, move the message to your dead letters.
 //

@@ -88,7 +88,7 @@ func MessageID(consumer string, id idem.Identity) ID {
 //
 // In three cases, every timeout uses an attempt:
 //
-//   - The message has already had 15 timeouts that used none. So with a MaxAttempts of 10, handle
+//   - The message has already had 15 timeouts that used no attempt. So with a MaxAttempts of 10, handle
 //     times out at most 25 times in one process.
 //   - The message has shown that it hangs. It timed out, another message then succeeded, and the first
 //     message timed out again although handle had at least half of Timeout.

@@ -85,8 +85,8 @@ type Store interface {
 // Test it with idemtest.TestRunner. That suite never writes, so a Runner with transactions needs
 // idemtest.TestHandler too.
 type Runner interface {
-	// Run claims c, calls work, and keeps the claim with its result for the duration keep. It gives
-	// the claim a token of its own, whatever c has.
+	// Run claims c, calls work, and keeps the claim with its result for the duration keep. It ignores
+	// c.Token, and makes a new token.
 	//
 	//	nil, nil        work was done now
 	//	record, nil     it was done before; what work did now, if it ran, was rolled back

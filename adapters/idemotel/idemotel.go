@@ -55,7 +55,7 @@ const resultKey = attribute.Key("idem.result")
 //	idem.endpoint.duration      the same for the handler of an HTTP endpoint
 //	idem.results                what became of runs and deliveries, as idem.result and idem.reason
 //	idem.wait.duration          from the arrival to the first run, or to the result if there was none
-//	idem.message.age            the same from the sending, if the event has a SentAt
+//	idem.message.age            like idem.wait.duration, but from when the message was sent, if the event has a SentAt
 //	idem.unidentified           messages that were handled without an id
 //
 // The queue is in messaging.destination.name, the name of an HTTP endpoint in http.route.

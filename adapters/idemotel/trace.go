@@ -22,8 +22,8 @@ var (
 	errPanicked = errors.New("the handler panicked")
 )
 
-// Trace returns a handler that calls handle in a span for each run, a child of the publisher's.
-// For that both programs must call otel.SetTextMapPropagator, and the publisher write its headers.
+// Trace returns a handler that calls handle in a new span for each run. That span is a child of the
+// publisher's if both programs call otel.SetTextMapPropagator, and the publisher writes the trace's headers.
 // The header may be spelled traceparent, Traceparent or TRACEPARENT.
 //
 // With an inbox, put Trace on the outside:

@@ -94,8 +94,9 @@ func WithCallTimeout(d time.Duration) Option {
 //
 // If the store stays overloaded, the caller that has waited longest gets its turn just before its context ends,
 // too late to finish. When that happens several times in a row, the store serves the newest callers first for a
-// while, and gives waiting messages at least every second turn. Most transactions then succeed, and the other
-// callers time out. For this to work, a request's context must end at about the time when its client gives up.
+// while. If an inbox's messages are waiting too, they get at least half of the turns.
+// Most transactions then succeed, and the other callers time out. For this to work, a request's context
+// must end at about the time when its client gives up.
 //
 // A Run inside the work of another store on the same pool doesn't count. Neither do
 // [Store.First], [idemstore.ClaimFirst], the deletion of expired claims or the outbox.
