@@ -28,8 +28,8 @@ import (
 // The exception is a quorum queue with a delivery limit of -1 on RabbitMQ 4, or without a limit on 3.10.
 // Such a queue puts the dead letters that a call has read at its end. So a List with a Limit of 5 shows
 // five dead letters, and a Discard with the same filter deletes five others. Select by IDs there.
-// If a call with IDs, Origin or Where reads over 100 dead letters, it may read up to 24 beyond its Limit,
-// and those go to the end too.
+// To stop a List early, give it a Limit. If you break out of its loop instead, it may have read up to
+// 24 dead letters ahead, and those go to the end too.
 //
 // While a quorum queue has no leader, a call waits or fails. It doesn't take the queue for empty.
 type DeadLetters struct {
@@ -49,6 +49,9 @@ type DeadLettersOption func(*DeadLetters)
 // On RabbitMQ 4 a quorum queue has a limit of 20 by default. First raise it to 2147483647, with the policy
 // key delivery-limit or the argument x-delivery-limit. On that version, a call with this option logs a
 // warning if it reads a dead letter that has been redelivered 10 to 20 times.
+//
+// With this option, a call that is near its Limit reads dead letters one by one. That is slow if it has to
+// go through thousands of them in a quorum queue, so leave out a Limit that you don't need.
 func AssumeNoDeliveryLimit() DeadLettersOption { return func(q *DeadLetters) { q.unlimited = true } }
 
 // NewDeadLetters returns the dead letters in the queue from. Redrive moves them to the queue to,

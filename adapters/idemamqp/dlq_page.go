@@ -24,9 +24,9 @@ const (
 
 // wantsPage reports whether the scan is long, and has use for a whole page.
 func (s *scan) wantsPage() bool {
-	// Some queues requeue at their end, so the next scan would skip what this one took beyond its limit.
-	toLimit := s.filter.Limit - s.selected
-	nearLimit := !s.filter.Selective() && toLimit > 0 && toLimit < pageSize
+	// A queue whose arguments weren't checked may requeue at its end. The next scan would then skip
+	// what this one took beyond its limit.
+	nearLimit := s.queue.unlimited && s.filter.LimitReached(s.selected+pageSize-1)
 	// Thus no page goes beyond the count at the start, and a classic queue is asked only once in a while.
 	aligned := s.left%pageSize == 0
 	return len(s.unacked) >= pagesFrom && aligned && !nearLimit && s.bodyBytes <= s.fetched*maxPagedBody

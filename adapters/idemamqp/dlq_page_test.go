@@ -3,6 +3,8 @@ package idemamqp
 import (
 	"bytes"
 	"context"
+	"log"
+	"log/slog"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -30,6 +32,16 @@ func newPagedQueue(t *testing.T) *pagedQueue {
 	return q.paged(nil)
 }
 
+// newRotatingQueue returns a queue that requeues at its end.
+func newRotatingQueue(t *testing.T) *pagedQueue {
+	q, args := newBareQueue(t), amqp.Table{"x-queue-type": "quorum"}
+	if majorVersion(q.conn) >= 4 {
+		args["x-delivery-limit"] = -1
+	}
+	q.declareWith(q.dead, args)
+	return q.paged(nil)
+}
+
 func (q *queue) paged(body []byte) *pagedQueue {
 	proxy, dial := proxied(q)
 	p := &pagedQueue{queue: q, all: ids(pagesFrom + 4*pageSize), proxy: proxy, letters: NewDeadLetters(dial, q.dead, q.name, AssumeNoDeliveryLimit())}
@@ -54,8 +66,8 @@ func (q *pagedQueue) beforeFirstPage(f func(request []byte)) {
 	})
 }
 
-func (q *pagedQueue) scan(ctx context.Context, limit int) (listed []string, _ error) {
-	for letter, err := range q.letters.List(ctx, idemdlq.Filter{Limit: limit}) {
+func (q *pagedQueue) scan(ctx context.Context, filter idemdlq.Filter) (listed []string, _ error) {
+	for letter, err := range q.letters.List(ctx, filter) {
 		if err != nil {
 			return listed, err
 		}
@@ -66,7 +78,7 @@ func (q *pagedQueue) scan(ctx context.Context, limit int) (listed []string, _ er
 
 func (q *pagedQueue) listed(limit int) []string {
 	q.Helper()
-	listed, err := q.scan(q.Context(), limit)
+	listed, err := q.scan(q.Context(), idemdlq.Filter{Limit: limit})
 	require.NoError(q, err)
 	return listed
 }
@@ -74,6 +86,7 @@ func (q *pagedQueue) listed(limit int) []string {
 func TestPagesKeepTheOrderAndRemoveOnlyWhatIsSelected(t *testing.T) {
 	t.Parallel()
 	q := newDeclaredQueue(t).paged(nil)
+	q.letters = NewDeadLetters(q.letters.dial, q.dead, q.name) // which finds that the queue keeps its order
 	require.Equal(t, q.all, q.listed(0))
 	require.Positive(t, q.pages.Swap(0))
 	require.Equal(t, q.all[:5], q.listed(5))
@@ -124,18 +137,47 @@ func TestLargeBodiesGetNoPages(t *testing.T) {
 	assert.Zero(t, q.pages.Load())
 }
 
-// A queue that requeues at its end would hide the surplus from the next listing.
-func TestAPageTakesNothingBeyondTheLimit(t *testing.T) {
+func TestALimitHidesNothingInAQueueThatRequeuesAtItsEnd(t *testing.T) {
 	testkit.Long(t)
 	t.Parallel()
-	q := newPagedQueue(t)
 	const limit = pagesFrom + pageSize + 10
-	for letter, err := range q.letters.List(t.Context(), idemdlq.Filter{Limit: limit}) {
-		require.NoError(t, err)
-		if letter.ID == q.all[limit-1] {
-			assert.Equal(t, len(q.all)-limit, q.state(q.dead).Messages)
-		}
+	for name, filter := range map[string]idemdlq.Filter{
+		"alone":            {Limit: limit},
+		"with a condition": {Limit: limit, Where: func(idemdlq.Letter) bool { return true }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			q := newRotatingQueue(t)
+			_, err := q.scan(t.Context(), filter)
+			require.NoError(t, err)
+			assert.Equal(t, q.all[limit:limit+1], q.listed(1))
+		})
 	}
+	t.Run("after an earlier listing", func(t *testing.T) {
+		q := newRotatingQueue(t)
+		q.listed(0)
+		arrivals := ids(len(q.all) + 2*pageSize)[len(q.all):]
+		q.send("", q.dead, withIDs(arrivals...)...)
+		q.listed(1) // reads on to the first arrival
+		assert.Equal(t, arrivals[1:2], q.listed(1))
+	})
+}
+
+func TestARedriveCopiesNoPageThatHasGoneBack(t *testing.T) {
+	t.Parallel()
+	q := newDeclaredQueue(t).paged(nil)
+	var conns []*amqp.Connection // the scan's is the first
+	letters := NewDeadLetters(func() (*amqp.Connection, error) {
+		conn, err := dial()
+		conns = append(conns, conn)
+		return conn, err
+	}, q.dead, q.name)
+	_, err := letters.Redrive(t.Context(), idemdlq.Filter{IDs: q.all[pagesFrom:], Where: func(idemdlq.Letter) bool {
+		_ = conns[0].Close()
+		return true
+	}}, nil)
+	require.ErrorIs(t, err, amqp.ErrClosed)
+	q.holds(q.dead, len(q.all))
+	assert.Zero(t, q.state(q.name).Messages)
 }
 
 func TestAPageTakesNothingThatArrivesDuringTheScan(t *testing.T) {
@@ -203,7 +245,7 @@ func TestAFailedPageLosesNothing(t *testing.T) {
 			ctx, interrupt := context.WithCancel(t.Context())
 			defer interrupt()
 			q.beforeFirstPage(func(request []byte) { c.fault(q, interrupt, request) })
-			_, err := q.scan(ctx, 0)
+			_, err := q.scan(ctx, idemdlq.Filter{})
 			require.ErrorContains(t, err, c.text)
 			q.proxy.Restore()
 			q.holds(q.dead, len(q.all))
@@ -212,4 +254,22 @@ func TestAFailedPageLosesNothing(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The broker closes only the channel if a scan outlasts its consumer timeout.
+func TestAClosedChannelIsNotTakenForLostLetters(t *testing.T) {
+	var logged testkit.Log
+	defer log.SetOutput(log.Writer()) // which SetDefault changes too
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(logged.Logger())
+	q := newDeclaredQueue(t)
+	q.send("", q.dead, withIDs("a")...)
+	s, err := NewDeadLetters(dial, q.dead, "").openScan(t.Context(), idemdlq.Filter{})
+	require.NoError(t, err)
+	_, err = s.next(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, s.channel.Close())
+	q.holds(q.dead, 1)
+	_ = s.close(t.Context())
+	assert.Empty(t, logged.Lines("not reappeared"))
 }

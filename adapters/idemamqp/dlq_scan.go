@@ -111,6 +111,8 @@ func (s *scan) next(ctx context.Context) (*deadLetter, error) {
 func (s *scan) take(ctx context.Context) (_ *deadLetter, err error) {
 	if len(s.unread) == 0 {
 		s.unread, err = s.fetch(ctx)
+	} else if s.channel.IsClosed() { // the page is back in the queue, so a redrive would duplicate it
+		err = amqp.ErrClosed
 	}
 	if err := cmp.Or(err, ctx.Err()); err != nil {
 		return nil, err
@@ -229,8 +231,13 @@ func (s *scan) requeueInOrder(ctx context.Context) {
 		return
 	}
 	before, err := countMessages(s.conn, s.queue.from)
-	for i := 0; i < len(tags) && err == nil; i++ {
-		err = s.channel.Nack(tags[i], false, true)
+	if err != nil {
+		return
+	}
+	for i, tag := range tags {
+		if err := s.channel.Nack(tag, false, true); err != nil {
+			return
+		}
 		if pause := i%redriveBatch == 0 || i == len(tags)-1; pause && !s.awaitMessages(ctx, before+i+1) {
 			return
 		}

@@ -84,8 +84,12 @@ func (d *dlqDiscard) run(ctx context.Context) error {
 	}
 
 	// The copy is the only filter, so a dead letter that has arrived during the question stays.
+	filter := idemdlq.Filter{Where: saved.has, Limit: saved.count()}
+	if d.kind == rabbitMQ && d.selection.limit == 0 {
+		filter.Limit = 0 // to keep the order, the whole queue is read again anyway, and a limit would slow that down
+	}
 	progress := d.newProgress("Discarded")
-	discarded, err := d.queue.Discard(ctx, idemdlq.Filter{Where: saved.has, Limit: saved.count()}, func(l idemdlq.Letter) {
+	discarded, err := d.queue.Discard(ctx, filter, func(l idemdlq.Letter) {
 		saved.noteDeleted(l)
 		progress.add(1)
 	})
