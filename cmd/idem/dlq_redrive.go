@@ -37,7 +37,9 @@ RabbitMQ and SQS only the first 1,000. It warns if some came from elsewhere, or 
 guard may have forgotten them. With --yes there is no warning beforehand.
 
 A dead letter is removed after the broker has confirmed the new message. An interrupted redrive
-loses nothing. Repeat it soon, since a message may then arrive twice, with the same id.
+loses nothing. Repeat it soon, since a message may then arrive twice, with the same id. But never
+repeat a redrive that a discard on Kafka has printed, since its --limit could now reach the message
+that you want to discard. Run the discard again, which prints a new redrive if one is needed.
 
 If a message comes straight back although its cause is fixed, redrive it again. A replica that saw
 the message fail within the last hour, but did not reject it, still counts those failures, and may

@@ -34,7 +34,7 @@ Exit codes:
     3  no such claim, outbox, stuck message or dead letter
     4  idem doctor has found an error
     5  the answer to the question was no
-  130  interrupted; nothing is lost, and the command can be repeated
+  130  interrupted; nothing is lost, and the command can be repeated, but see "idem dlq redrive --help"
   141  the reader of the output has closed it`
 
 // exitError is an error with an exit code of its own.
