@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261231102046-cdd2f45cc1bd
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261231100605-489d73c9fb95
+	github.com/idem-go/idem v0.0.0-20261231102902-e7ca86ea850a
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261231102902-e7ca86ea850a
 	gorm.io/gorm v1.31.2
 )
 

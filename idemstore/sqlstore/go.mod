@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261231102046-cdd2f45cc1bd
+require github.com/idem-go/idem v0.0.0-20261231102902-e7ca86ea850a
