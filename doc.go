@@ -31,12 +31,13 @@
 // settles the claim, and only then the delivery:
 //
 //   - The message was handled: complete the claim, then ack.
-//   - Anything else: release the claim, then requeue. The broker may redeliver at once. Kafka has no
-//     requeue, so retry in place there: the next record's commit would cover the failed one.
+//   - Anything else: release the claim, back off and try again. Requeue only after about 25 seconds
+//     of that, or at a shutdown, since immediate requeues use up the broker's delivery limit. Kafka
+//     has no requeue, so keep retrying there: the next record's commit would cover the failed one.
 //
-// So a message is skipped only if an earlier delivery of it was handled. A [Receiver] keeps this rule
-// for you. In a loop of your own, an ack on [InFlight], a deferred Complete, and taking the result ran
-// of [Do] for success each lose messages. idemtest.TestLoop finds such mistakes.
+// So a message is skipped only if an earlier delivery of it was handled. A [Receiver] settles claims
+// and retries for you. In a loop of your own, an ack on [InFlight], a deferred Complete, and taking the
+// result ran of [Do] for success each lose messages. idemtest.TestLoop finds such mistakes.
 //
 // # What the guard remembers
 //

@@ -47,24 +47,31 @@ func ExampleDo() {
 	// false <nil>
 }
 
-// deliver handles one delivery, and returns what to tell the broker.
+// deliver makes one attempt at a message. After Requeue, back off and call it again for a while before
+// you requeue the message, since the broker may count each requeue towards a delivery limit.
 func deliver(ctx context.Context, guard idem.IdempotencyGuard, id string, handle func() error) idem.Outcome {
-	claim, state := guard.TryBegin(ctx, idem.IDAt(id, "orders"))
-	switch state {
-	case idem.Completed: // a duplicate
+	message := idem.IDAt(id, "orders")
+	claim, state := guard.TryBegin(ctx, message)
+	for state == idem.InFlight { // don't ack: the delivery that is running may still fail
+		if err := guard.Wait(ctx, message); err != nil {
+			return idem.Requeue // ctx has ended
+		}
+		claim, state = guard.TryBegin(ctx, message)
+	}
+	if state == idem.Completed { // a duplicate
 		return idem.Ack
-	case idem.InFlight: // don't ack: the delivery that is running may still fail
-		return idem.Requeue
 	}
 	defer guard.Release(ctx, claim) // no effect after Complete
 	if err := handle(); err != nil {
+		slog.Error("an order has failed", "id", id, "error", err)
 		return idem.Requeue
 	}
 	guard.Complete(ctx, claim)
 	return idem.Ack
 }
 
-// A failed delivery releases its claim, so the redelivery runs. The one after that is a duplicate.
+// A failed attempt releases its claim, so the next one runs. The one after that is a duplicate.
+// In a real loop, back off after Requeue and try again, rather than requeue the message at once.
 func ExampleGenerational_TryBegin() {
 	guard, err := idem.NewGenerational(
 		idem.WithWindow(10*time.Minute), // an id is remembered for 5 to 10 minutes

@@ -14,7 +14,9 @@ type State uint8
 const (
 	// Begun means that the message may run now: the claim is yours.
 	Begun State = iota
-	// InFlight means that another claim of the message is not settled yet.
+	// InFlight means that another claim of the message is not settled yet. A shared guard can also
+	// answer it while its store is down. Call Wait, and then TryBegin again. Don't ack, since the other
+	// run may fail, and don't requeue at once, which can use up the broker's delivery limit.
 	InFlight
 	// Completed means that the message was handled before.
 	Completed
@@ -75,8 +77,11 @@ type IdempotencyGuard interface {
 // Do calls fn unless the message was handled before, and reports whether it called fn.
 // While another claim of the message is in flight, Do waits.
 //
-// A nil error means that the message is handled: ack it. After an error, back off and call Do again, or
-// requeue the message. On Kafka, always retry in place, since the next record's commit would cover this one.
+// A nil error means that the message is handled: ack it. After an error, log it, back off and call Do
+// again. Requeue the message only after about 25 seconds of that, or at a shutdown, since immediate
+// requeues use up the broker's delivery limit. On Kafka, never go on to the next record, whose commit
+// would cover this one.
+//
 // The error is that of fn, or that of ctx if ctx ended before fn could run.
 // If fn fails or panics, the message may run again. If guard is nil, fn always runs.
 //

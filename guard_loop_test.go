@@ -20,6 +20,26 @@ func TestTheThreeCallsOfTheReadmeAreARightLoop(t *testing.T) {
 	})
 }
 
+// Earlier releases printed this loop, and users have it under TestLoop.
+func TestALoopThatRequeuesOnInFlightStillPasses(t *testing.T) {
+	idemtest.TestLoop(t, func(t testing.TB, work func(context.Context) error) func(context.Context, string) bool {
+		guard, err := idem.NewGenerational()
+		require.NoError(t, err)
+		return func(ctx context.Context, id string) bool {
+			claim, state := guard.TryBegin(ctx, idem.IDAt(id, "orders"))
+			if state != idem.Begun {
+				return state == idem.Completed
+			}
+			defer guard.Release(ctx, claim)
+			if work(ctx) != nil {
+				return false
+			}
+			guard.Complete(ctx, claim)
+			return true
+		}
+	})
+}
+
 func TestDoIsARightLoop(t *testing.T) {
 	idemtest.TestLoop(t, func(t testing.TB, work func(context.Context) error) func(context.Context, string) bool {
 		guard, err := idem.NewGenerational()

@@ -64,9 +64,9 @@ const (
 	// Reject means that the message goes to the dead letters.
 	Reject
 	// Postpone means that the handler has arranged for the message to come again
-	// later, under the same id, and that the broker has accepted that copy. This
-	// delivery is acked, and the later one runs. If the broker can delay a message
-	// itself, use that instead.
+	// later, through the same queue and under the same id, and that the broker has
+	// accepted that copy. This delivery is acked, and the later one runs. If the broker
+	// can delay a message itself, use that instead.
 	Postpone
 )
 

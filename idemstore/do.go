@@ -18,6 +18,7 @@ var doState = inboxState{retries: freeRetries{needsID: true}}
 // context of fn, the claims and the options are those of [Inbox].
 //
 // A nil error means that the message is handled: ack it. After any other, back off and try again.
+// Don't requeue the message at once, which can use up the broker's delivery limit.
 //
 //   - An error for which [idem.IsTransient] is true is no fault of the message, so don't count it
 //     as an attempt. It tells of an outage of the database, a wrong set-up, or a cancelled ctx.

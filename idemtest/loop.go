@@ -36,6 +36,8 @@ import (
 // These mistakes pass:
 //
 //   - An ack after some number of deliveries.
+//   - An immediate requeue, after a failure, on [idem.InFlight] or during a shutdown. The suite has no
+//     delivery limit, but a broker that has one then drops the message. See docs/guard.md.
 //   - A guard that is made for each connection, a window that is too short, an id that different
 //     messages share, and two handlers on one guard. See docs/guard.md.
 //   - A nack that drops the message, if deliver takes it for a requeue.

@@ -14,7 +14,10 @@ import (
 
 // First records a message in tx and reports whether it is new to that consumer. If another
 // transaction has just recorded it, First waits until that one ends. Above READ COMMITTED the
-// server may refuse that with a serialization failure: let the message come again.
+// server may refuse that with a serialization failure.
+//
+// After an error, roll back, back off, and try again in a new transaction. Don't requeue the message
+// at once, which can use up the broker's delivery limit.
 //
 // That wait lasts as long as the other's work, so [WithCallTimeout] doesn't apply: give ctx a
 // deadline.

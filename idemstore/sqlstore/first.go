@@ -21,8 +21,10 @@ import (
 //
 // Commit tx together with the message's work: both are there, or neither is. If First
 // reports false, the message was handled before, and there is nothing left to do but to
-// acknowledge it. After an error, such as a deadlock, roll back and have the message
-// delivered again. A message without an ID is always new. One whose claim is unfinished, as
+// acknowledge it. After an error, such as a deadlock, roll back, back off, and try again in a new
+// transaction. Don't requeue the message at once, which can use up the broker's delivery limit.
+//
+// A message without an ID is always new. One whose claim is unfinished, as
 // [idemstore.ClaimFirst] can leave it, is neither new nor handled: the error is [idemstore.ErrRunning].
 //
 // This is the inbox pattern, for a transaction of your own; [Tx] says what counts as one. ctx

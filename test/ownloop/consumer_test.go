@@ -1,10 +1,14 @@
-package idemamqp_test
+package ownloop
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"testing"
+	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -14,28 +18,74 @@ import (
 	"github.com/idem-go/idem/idemtest"
 )
 
-// This file is the manual's test of a loop on amqp091 alone. It needs no broker, and nothing of idemamqp.
+// This file is the manual's consumer on amqp091 alone, and the manual's test of it, which needs no broker.
+
+// errMalformed is what charge returns for an order that can never succeed.
+var errMalformed = errors.New("the order is malformed")
 
 type orderConsumer struct {
 	guard  idem.IdempotencyGuard
 	charge func(ctx context.Context, order []byte) error
 }
 
-// handle is called by each worker, for each delivery from Channel.Consume.
-func (c *orderConsumer) handle(ctx context.Context, d amqp.Delivery) (err error) {
+// consume returns when ctx has ended or the channel has closed, and the workers have finished.
+func (c *orderConsumer) consume(ctx context.Context, ch *amqp.Channel, queue string) error {
+	const workers = 8
+	if err := ch.Qos(workers, 0, false); err != nil {
+		return err
+	}
+	// Unlike Consume, this stops the deliveries when ctx ends.
+	deliveries, err := ch.ConsumeWithContext(ctx, queue, "", false, false, false, false, nil)
+	if err != nil {
+		return err
+	}
+	var running sync.WaitGroup
+	for range workers {
+		running.Go(func() {
+			for d := range deliveries {
+				if err := c.handle(ctx, d); err != nil {
+					slog.Error("can't ack or nack an order", "id", d.MessageId, "error", err)
+				}
+			}
+		})
+	}
+	running.Wait()
+	if ctx.Err() == nil {
+		return errors.New("the broker has stopped delivering") // connect again, and keep the guard
+	}
+	return nil
+}
+
+func (c *orderConsumer) handle(ctx context.Context, d amqp.Delivery) error {
+	for delay := 100 * time.Millisecond; ; delay *= 2 {
+		err := c.try(ctx, d)
+		if err == nil {
+			return d.Ack(false)
+		}
+		slog.Error("an order has failed", "id", d.MessageId, "error", err)
+		if errors.Is(err, errMalformed) {
+			return d.Nack(false, false) // to the queue's dead-letter exchange
+		}
+		if delay > 20*time.Second || ctx.Err() != nil { // the waits add up to 25 seconds
+			return d.Nack(false, true)
+		}
+		select {
+		case <-time.After(delay):
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (c *orderConsumer) try(ctx context.Context, d amqp.Delivery) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			slog.Error("the handler panicked", "panic", v)
-			err = d.Nack(false, true)
+			err = fmt.Errorf("the handler panicked: %v", v)
 		}
 	}()
 	_, err = idem.Do(ctx, c.guard, idem.IDAt(d.MessageId, "orders"), func(ctx context.Context) error {
 		return c.charge(ctx, d.Body)
 	})
-	if err != nil {
-		return d.Nack(false, true)
-	}
-	return d.Ack(false)
+	return err
 }
 
 // deletes stands in for the channel. For each ack or nack, it notes whether the broker would delete the
