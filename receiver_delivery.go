@@ -66,7 +66,7 @@ const (
 	// Postpone means that the handler has arranged for the message to come again
 	// later, through the same queue and under the same id, and that the broker has
 	// accepted that copy. This delivery is acked, and the later one runs. If the broker
-	// can delay a message itself, use that instead.
+	// can delay a message itself, use that instead. For a retry topic, see docs/receiver.md.
 	Postpone
 )
 

@@ -41,13 +41,15 @@ func (c *orderConsumer) consume(ctx context.Context, ch *amqp.Channel, queue str
 	}
 	var running sync.WaitGroup
 	for range workers {
-		running.Go(func() {
+		running.Add(1)
+		go func() {
+			defer running.Done()
 			for d := range deliveries {
 				if err := c.handle(ctx, d); err != nil {
 					slog.Error("can't ack or nack an order", "id", d.MessageId, "error", err)
 				}
 			}
-		})
+		}()
 	}
 	running.Wait()
 	if ctx.Err() == nil {
@@ -58,16 +60,21 @@ func (c *orderConsumer) consume(ctx context.Context, ch *amqp.Channel, queue str
 
 func (c *orderConsumer) handle(ctx context.Context, d amqp.Delivery) error {
 	for delay := 100 * time.Millisecond; ; delay *= 2 {
+		if ch, ok := d.Acknowledger.(*amqp.Channel); ok && ch.IsClosed() {
+			return amqp.ErrClosed // another replica may have the message by now
+		}
 		err := c.try(ctx, d)
 		if err == nil {
 			return d.Ack(false)
 		}
 		slog.Error("an order has failed", "id", d.MessageId, "error", err)
-		if errors.Is(err, errMalformed) {
-			return d.Nack(false, false) // to the queue's dead-letter exchange
-		}
-		if delay > 20*time.Second || ctx.Err() != nil { // the waits add up to 25 seconds
+		switch {
+		case errors.Is(err, errMalformed):
+			return d.Reject(false) // to the queue's dead-letter exchange
+		case ctx.Err() != nil: // a shutdown
 			return d.Nack(false, true)
+		case delay > 20*time.Second: // the waits add up to 25 seconds
+			return d.Reject(true) // a requeue that counts towards the delivery limit on every version
 		}
 		select {
 		case <-time.After(delay):

@@ -2,6 +2,7 @@ package ownloop
 
 import (
 	"context"
+	"log"
 	"log/slog"
 	"sync/atomic"
 	"testing"
@@ -133,6 +134,7 @@ func TestAnOutageOfTheHandlerLosesNothing(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var logged, failures testkit.Log
+			defer log.SetOutput(log.Writer()) // which SetDefault changes too
 			defer slog.SetDefault(slog.Default())
 			slog.SetDefault(logged.Logger())
 
@@ -150,7 +152,7 @@ func TestAnOutageOfTheHandlerLosesNothing(t *testing.T) {
 				return errOutage
 			})
 			q.requireEachHandledOnce()
-			require.Len(t, logged.Lines("id=order-", "the provider is down"), len(failures.Lines()))
+			require.Len(t, logged.Lines("id="+q.name, "the provider is down"), len(failures.Lines()))
 		})
 	}
 }
@@ -174,11 +176,31 @@ func TestAShutdownWithABacklogLosesNothing(t *testing.T) {
 	require.NoError(t, <-stopped)
 	require.NoError(t, conn.Close())
 
-	conn, ch = q.connect()
-	stopped = q.startOrderConsumer(t.Context(), ch, q.succeed)
+	_, ch = q.connect()
+	q.startOrderConsumer(t.Context(), ch, q.succeed)
 	q.requireEachHandledOnce()
-	require.NoError(t, conn.Close())
+}
+
+// The broker gives the message to another replica, whose guard doesn't know of this one's retries.
+func TestOrderConsumerStopsRetryingWhenItsConnectionIsLost(t *testing.T) {
+	q := newQueue(t, defaultLimit, 1)
+	conn, ch := q.connect()
+	stopped := q.startOrderConsumer(t.Context(), ch, func(ctx context.Context, order []byte) error {
+		if conn.Close() == nil { // the first call
+			return errOutage
+		}
+		return q.succeed(ctx, order)
+	})
 	require.Error(t, testkit.Receive(t, "an end of the consumer", stopped), "a lost connection isn't a shutdown")
+	require.Empty(t, q.handled.Items())
+}
+
+func TestDeliverWithBackoffRequeuesAfter25Seconds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		require.Equal(t, idem.Requeue, deliverWithBackoff(t.Context(), newGuard(t), "order-1", func() error { return errOutage }))
+		require.Equal(t, 25500*time.Millisecond, time.Since(start))
+	})
 }
 
 func TestOrderConsumerLimitsTheBackoffAndNotTheHandler(t *testing.T) {

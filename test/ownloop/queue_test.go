@@ -43,7 +43,7 @@ func newQueue(t *testing.T, limit, n int) *queue {
 		t.Cleanup(func() { _, _ = q.admin.QueueDelete(name, false, false, false) })
 	}
 	for i := range n {
-		id := "order-" + strconv.Itoa(i)
+		id := q.name + "-" + strconv.Itoa(i)
 		q.ids = append(q.ids, id)
 		require.NoError(t, q.admin.Publish("", q.name, false, false, amqp.Publishing{MessageId: id, Body: []byte(id)}))
 	}
