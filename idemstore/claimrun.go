@@ -218,17 +218,30 @@ func (r *claimRun) complete(ctx context.Context, result []byte) error {
 	return nil
 }
 
-// retryCompletion retries for as long as the completed claim would have lasted. After half a lease
-// it leaves the result out: one that the store doesn't take must not cost the claim. The first retry
-// may take a third of the lease, in case the store is only slow.
+// retryCompletion retries for as long as the completed claim would have lasted. A result that the store
+// refuses must not cost the claim, so after half a lease the retries leave it out. But a store that is down
+// has refused nothing, so the result stays unless the store was up before and after the latest failed retry.
+// The first retry may take a third of the lease, in case the store is only slow.
 func (r *claimRun) retryCompletion(result []byte) {
 	dropResultAt := time.Now().Add(r.lease / 2)
 	hadResult := result != nil
+	failedLookups := r.runner.failedLookups.Load()
+	var retried, upBefore, upAfter bool
 	err := r.runner.retry(r.keep, max(storeTimeout, r.lease/renewalsPerLease), func(ctx context.Context) error {
-		if time.Now().After(dropResultAt) {
+		if !retried {
+			// Retries take turns, so on a silent store the first one can come after half a lease.
+			// The lookups of the claims that had their turn meanwhile show whether the store is down.
+			upBefore, upAfter = true, r.runner.failedLookups.Load() == failedLookups
+			retried = true
+		}
+		if upBefore && upAfter && time.Now().After(dropResultAt) {
 			result = nil
 		}
-		return r.runner.Store.Complete(ctx, r.claim, result, r.keep)
+		err := r.runner.Store.Complete(ctx, r.claim, result, r.keep)
+		if err != nil && !errors.Is(err, ErrLost) && result != nil {
+			upBefore, upAfter = upAfter, r.storeIsUp()
+		}
+		return err
 	})
 	switch {
 	case errors.Is(err, ErrLost):
@@ -238,6 +251,19 @@ func (r *claimRun) retryCompletion(result []byte) {
 	case hadResult && result == nil:
 		r.log(slog.LevelWarn, "idemstore: a completion was stored without its result, so there is nothing to replay")
 	}
+}
+
+// storeIsUp looks the claim up. The lookup has its own timeout, since a retry may have used up its time on a
+// result that the store is too slow to take. A renewal can't serve here, since none may follow a Complete.
+func (r *claimRun) storeIsUp() bool {
+	err := callDetached(context.Background(), storeTimeout, func(ctx context.Context) error {
+		_, _, err := r.runner.Store.Lookup(ctx, r.claim.ID)
+		return err
+	})
+	if err != nil {
+		r.runner.failedLookups.Add(1)
+	}
+	return err == nil
 }
 
 // log names the claim by its ID in the store, and by the key that the work got from [IDFrom].
