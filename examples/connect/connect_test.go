@@ -110,6 +110,7 @@ func TestAFailureIsNotStored(t *testing.T) {
 	_, err := f.refund("shop", "r1", 500)
 	require.Equal(t, connect.CodeInternal, connect.CodeOf(err))
 	require.NotContains(t, err.Error(), "secret")
+	require.ErrorContains(t, err, "retry only with the same request_id")
 
 	f.exec("ALTER TABLE example_refunds DROP CONSTRAINT secret")
 	f.mustRefund("shop", "r1")

@@ -29,7 +29,7 @@ const createRefunds = `SELECT pg_advisory_xact_lock(1); CREATE TABLE IF NOT EXIS
 
 type service struct {
 	pool   *pgxpool.Pool
-	runner idemstore.Runner // for a refund at a provider, use a ClaimFirst with KeepFingerprint
+	runner idemstore.Runner // no rollback undoes a refund at a provider: for that, follow docs/providers.md
 }
 
 // Refund writes one refund for each request id of a caller, and gives each retry the same response.
@@ -81,7 +81,8 @@ func validate(req *refundpb.RefundRequest) error {
 }
 
 // refund is the work, which is rolled back if it returns an error. To refuse a refund, return a
-// *connect.Error: it reaches the client as it is, and a retry runs the work again.
+// *connect.Error: it reaches the client as it is, and a retry runs the work again. If a refusal must
+// be final, return it in the response instead, so that it is stored.
 func (s *service) refund(ctx context.Context, caller string, req *refundpb.RefundRequest) (*refundpb.RefundResponse, error) {
 	const insert = `INSERT INTO example_refunds (caller, payment_id, cents) VALUES ($1, $2, $3) RETURNING id`
 	var id int64
@@ -125,5 +126,5 @@ func statusOf(ctx context.Context, err error) *connect.Error {
 	if refusal, ok := errors.AsType[*connect.Error](err); ok {
 		return refusal
 	}
-	return connect.NewError(connect.CodeInternal, errors.New("the request has failed, and has changed nothing"))
+	return connect.NewError(connect.CodeInternal, errors.New("the request has failed; retry only with the same request_id"))
 }

@@ -101,9 +101,19 @@ func (s *service) handler(faults func(http.Handler) http.Handler) http.Handler {
 		create = faults(create)
 	}
 	mux := http.NewServeMux()
-	mux.Handle("POST /payments", s.endpoint.Handler(create))
+	mux.Handle("POST /payments", detach(s.endpoint.Handler(create), 15*time.Second))
 	mux.HandleFunc("GET /payments", s.list)
 	return mux
+}
+
+// detach lets a payment finish after its client has hung up. Otherwise each impatient retry would
+// begin it again, and repeat the call to the provider.
+func detach(next http.Handler, timeout time.Duration) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), timeout)
+		defer cancel()
+		next.ServeHTTP(w, r.WithContext(ctx))
+	})
 }
 
 func (s *service) create(w http.ResponseWriter, r *http.Request) {

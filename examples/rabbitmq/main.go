@@ -132,7 +132,7 @@ var (
 )
 
 // handle charges for one order. After an error it is called again. An order that has failed 10 times
-// goes to the dead letters, and one that can't be charged goes there at once. While the provider is
+// goes to the dead letters, and one without an id goes there at once. While the provider is
 // down, orders wait for as long as it takes. A timeout counts as a failure, since the order itself
 // may cause it.
 func handle(ctx context.Context, order *amqp.Delivery, charge func(ctx context.Context, order, key string) error) error {
@@ -142,7 +142,10 @@ func handle(ctx context.Context, order *amqp.Delivery, charge func(ctx context.C
 	err := charge(ctx, string(order.Body), order.MessageId)
 	switch {
 	case errors.Is(err, errDeclined):
-		return idem.WithOutcome(err, idem.Reject)
+		// A decline is a result, so record it and return nil. As a dead letter, the order would be charged
+		// at the next redrive, once the card has money and the provider has forgotten the key.
+		log.Printf("the card for %s is declined", order.Body)
+		return nil
 	case errors.Is(err, errProviderDown):
 		return idem.Transient(err)
 	}

@@ -43,11 +43,12 @@ func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 
 	var mu sync.Mutex
 	charges := make(map[string]int)
-	outages := 0
+	outages, declines := 0, 0
 	charge := func(_ context.Context, order, _ string) error {
 		mu.Lock()
 		defer mu.Unlock()
-		if order == "order-7" {
+		if order == "order-7" && declines == 0 { // afterwards the card has money
+			declines++
 			return errDeclined
 		}
 		if order == "order-8" && outages < 3 {
@@ -65,15 +66,16 @@ func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		return len(charges) == orders-1 && count(t, ch, queue+".dead") >= 3
+		return len(charges) == orders-1 && declines == 1 && count(t, ch, queue+".dead") >= 1
 	})
 	require.Len(t, charges, orders-1)
+	require.NotContains(t, charges, "order-7")
 	for order, n := range charges {
 		require.Equal(t, 1, n, order)
 	}
 	// A quorum queue that is slow to respond counts as empty.
-	testkit.Eventually(t, "the dead letters are both copies of order-7, and the order without an id", func() bool {
-		return count(t, ch, queue+".dead") == 3
+	testkit.Eventually(t, "the only dead letter is the order without an id, so no redrive charges order-7", func() bool {
+		return count(t, ch, queue+".dead") == 1
 	})
 
 	require.NoError(t, run(t.Context(), queue, topic, []string{"redrive"}))
@@ -83,6 +85,11 @@ func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 func TestAnOutageOfTheProviderUsesNoAttempts(t *testing.T) {
 	down := func(context.Context, string, string) error { return errProviderDown }
 	require.True(t, idem.IsTransient(handle(t.Context(), &amqp.Delivery{MessageId: "order-1-paid"}, down)))
+}
+
+func TestADeclinedOrderIsNoDeadLetter(t *testing.T) {
+	declined := func(context.Context, string, string) error { return errDeclined }
+	require.NoError(t, handle(t.Context(), &amqp.Delivery{MessageId: "order-1-paid"}, declined))
 }
 
 func TestProbes(t *testing.T) {
