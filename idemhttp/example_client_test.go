@@ -26,6 +26,10 @@ type Response struct {
 }
 
 // Post repeats a request until its response is final, or ctx ends.
+//
+// Only the API's own refusals mean that nothing was paid. A gateway can answer a retry with 404 or 401
+// after an earlier attempt has paid, and Post returns that response with a nil error. So after any
+// other failing status, or after an error, keep the key, and call Post with it again later.
 func Post(ctx context.Context, client *http.Client, url, key string, body []byte) (Response, error) {
 	for backoff := 100 * time.Millisecond; ; backoff = min(2*backoff, 5*time.Second) {
 		resp, err := postOnce(ctx, client, url, key, body)

@@ -43,7 +43,7 @@ func (c *checkout) handle(ctx context.Context, d *Delivery) error {
 	case errors.Is(err, idemstore.ErrUnavailable): // the store is down
 		return idem.Transient(err)
 	case errors.Is(err, idemstore.ErrNoResult):
-		charge.Status = "unknown" // the call was made, but a long outage has lost its result
+		charge.Status = "unknown" // the call was made, but the database has refused its result
 	case err != nil:
 		return err
 	}

@@ -75,7 +75,7 @@ func routeCharges(mux *http.ServeMux, store idemstore.Store, charge func(ctx con
 	if err != nil {
 		return err
 	}
-	mux.Handle("POST /charges", endpoint.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	create := endpoint.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), 8*time.Second)
 		defer cancel()
 		result, err := charge(ctx, idemstore.IDFrom(ctx), r) // the provider's idempotency key
@@ -84,14 +84,21 @@ func routeCharges(mux *http.ServeMux, store idemstore.Store, charge func(ctx con
 			return
 		}
 		_ = json.NewEncoder(w).Encode(result) // paid or declined
-	})))
+	}))
+	mux.Handle("POST /charges", detach(create, 15*time.Second))
 	return nil
 }
 
-func endpointOnRedis(ctx context.Context, client *redis.Client) (*idemhttp.Endpoint, error) {
+func routeReceipts(ctx context.Context, mux *http.ServeMux, client *redis.Client, send http.HandlerFunc) (*idemstore.ClaimFirst, error) {
 	store := redisstore.New(client)
 	if err := store.Check(ctx); err != nil {
 		return nil, err
 	}
-	return idemhttp.New(&idemstore.ClaimFirst{Store: store}, "send-receipt", idemhttp.Policy{Scope: tenantAndUser})
+	calls := &idemstore.ClaimFirst{Store: store}
+	endpoint, err := idemhttp.New(calls, "send-receipt", idemhttp.Policy{Scope: tenantAndUser})
+	if err != nil {
+		return nil, err
+	}
+	mux.Handle("POST /receipts", detach(endpoint.Handler(send), 15*time.Second))
+	return calls, nil
 }

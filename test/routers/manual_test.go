@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemhttp"
+	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/idemstore/pgstore"
 	"github.com/idem-go/idem/idemstore/redisstore"
 	"github.com/idem-go/idem/internal/testkit"
@@ -83,13 +84,14 @@ func TestTheManualsCurlSession(t *testing.T) {
 	}
 }
 
-// postAs returns the status of a request that has the same user and key for every tenant.
-func postAs(t *testing.T, h http.Handler, tenant, body string) int {
-	ctx := context.WithValue(t.Context(), callerKey{}, caller{tenant, "ann"})
-	w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/charges", strings.NewReader(body))
+// postAs makes a request that has the same user and key for every tenant.
+func postAs(ctx context.Context, h http.Handler, path, tenant, form string) *httptest.ResponseRecorder {
+	ctx = context.WithValue(ctx, callerKey{}, caller{tenant, "ann"})
+	w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, path, strings.NewReader(form))
+	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	r.Header.Set("Idempotency-Key", "k1")
 	h.ServeHTTP(w, r)
-	return w.Code
+	return w
 }
 
 func TestTheManualsProviderGetsOneKeyForEachTenant(t *testing.T) {
@@ -104,15 +106,47 @@ func TestTheManualsProviderGetsOneKeyForEachTenant(t *testing.T) {
 			assert.Equal(t, 2, calls[key], "a success is replayed without a call")
 			return "paid", nil
 		}))
-		assert.Equal(t, http.StatusBadGateway, postAs(t, mux, tenant, "500"))
-		assert.Equal(t, http.StatusUnprocessableEntity, postAs(t, mux, tenant, "900"))
+		assert.Equal(t, http.StatusBadGateway, postAs(t.Context(), mux, "/charges", tenant, "cents=500").Code)
+		assert.Equal(t, http.StatusUnprocessableEntity, postAs(t.Context(), mux, "/charges", tenant, "cents=900").Code)
 		for range 2 {
-			assert.Equal(t, http.StatusOK, postAs(t, mux, tenant, "500"))
+			assert.Equal(t, http.StatusOK, postAs(t.Context(), mux, "/charges", tenant, "cents=500").Code)
 		}
 	}
 	assert.Len(t, calls, 2)
 }
 
+// impatientCall is a call during which the client hangs up.
+type impatientCall struct {
+	calls  int
+	hangUp context.CancelFunc
+}
+
+func (c *impatientCall) call(ctx context.Context) error {
+	c.calls++
+	c.hangUp()
+	return ctx.Err()
+}
+
+func (c *impatientCall) post(t *testing.T, h http.Handler, path, tenant string) int {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	c.hangUp = cancel
+	return postAs(ctx, h, path, tenant, "").Code
+}
+
+func TestTheManualsCallOutlastsAnImpatientClient(t *testing.T) {
+	_, store := openDatabase(t)
+	mux, c := http.NewServeMux(), new(impatientCall)
+	require.NoError(t, routeCharges(mux, store, func(ctx context.Context, _ string, _ *http.Request) (string, error) {
+		return "paid", c.call(ctx)
+	}))
+	for range 5 {
+		assert.Equal(t, http.StatusOK, c.post(t, mux, "/charges", "north"))
+	}
+	assert.Equal(t, 1, c.calls)
+}
+
+// Each impatient request reaches another replica.
 func TestTheManualsReplicasShareTheirKeysInRedis(t *testing.T) {
 	options, err := redis.ParseURL(testkit.Redis.URL())
 	require.NoError(t, err)
@@ -120,18 +154,22 @@ func TestTheManualsReplicasShareTheirKeysInRedis(t *testing.T) {
 	client := redis.NewClient(options)
 	defer client.Close()
 	testkit.Redis.Require(t, client.Ping(t.Context()).Err())
-	tenant, runs := testkit.Name(), 0
-	var endpoint *idemhttp.Endpoint
-	for range 2 {
-		endpoint, err = endpointOnRedis(t.Context(), client)
-		require.NoError(t, err)
-		assert.Equal(t, http.StatusAccepted, postAs(t, endpoint.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			runs++
+	tenant, c := testkit.Name(), new(impatientCall)
+	for range 5 {
+		mux := http.NewServeMux()
+		calls, err := routeReceipts(t.Context(), mux, client, func(w http.ResponseWriter, r *http.Request) {
+			if c.call(r.Context()) != nil {
+				w.WriteHeader(http.StatusBadGateway)
+				return
+			}
 			w.WriteHeader(http.StatusAccepted)
-		})), tenant, ""))
+		})
+		require.NoError(t, err)
+		assert.Equal(t, http.StatusAccepted, c.post(t, mux, "/receipts", tenant))
+		require.NoError(t, calls.Close(t.Context()))
 	}
-	assert.Equal(t, 1, runs)
-	found, err := redisstore.New(client).Forget(t.Context(), endpoint.ID(tenant+"/ann", "k1"))
+	assert.Equal(t, 1, c.calls)
+	found, err := redisstore.New(client).Forget(t.Context(), idemstore.NewID("http", "send-receipt", tenant+"/ann", "k1"))
 	require.NoError(t, err)
 	assert.True(t, found)
 }
