@@ -38,10 +38,12 @@ const (
 // of the work, and for longer than the lease. If that must not happen, set KeepFailed.
 //
 // If the store fails after the work, Run still succeeds, and the completion is retried in the background.
-// The work's result is kept in memory for as long as the store is down. But if the store responds to lookups
-// and still refuses the completion after half a lease, the retries leave the result out, in case it is too
-// large. A database that is read-only for that long therefore loses the result. The work then counts as
-// done, but its retries get [ErrNoResult] from [Once], or 409 from an endpoint.
+// The work's result is kept in memory for as long as the store is down. But from half a lease after the work,
+// the retries leave the result out if the store responds to lookups and still refuses the completion, in case
+// the result is too large. A database that is read-only then, even for a moment at the end of an outage,
+// therefore loses the result. The work counts as done, but its retries get [ErrNoResult] from [Once], or 409
+// from an endpoint. After an outage, it takes two retries to see a refusal, which is ten seconds if they time
+// out. The claim's lease can end meanwhile.
 //
 // Don't copy a ClaimFirst, and don't change its fields after the first Run. Call
 // [ClaimFirst.Close] before the program ends.
@@ -85,11 +87,11 @@ type ClaimFirst struct {
 
 	Logger *slog.Logger // for a store that fails during or after the work; nil: slog.Default()
 
-	initOnce      sync.Once
-	completions   completionQueue // a claim is pending from the start of its Run
-	failing       atomic.Int64    // pending claims of which a retry has failed
-	failedLookups atomic.Int64    // of those that follow a failed completion
-	renewalLog    backoff.Throttle
+	initOnce    sync.Once
+	completions completionQueue // a claim is pending from the start of its Run
+	failing     atomic.Int64    // pending claims of which a retry has failed
+	latestRetry atomic.Int32    // the retryFinding of the latest failed retry with a result
+	renewalLog  backoff.Throttle
 }
 
 var _ Runner = (*ClaimFirst)(nil)

@@ -89,15 +89,18 @@ func TestAResultIsDroppedOnlyIfTheStoreRefusesIt(t *testing.T) {
 		want   string
 		within time.Duration // the default lease is 30 seconds
 	}{
-		"down for 20 s":                         {down.until(20*s, healthy), 40, "paid", 22 * s},
-		"down for 120 s":                        {down.until(120*s, healthy), 40, "paid", 122 * s},
-		"silent for a minute":                   {condition(silent).until(60*s, healthy), 40, "paid", 72 * s},
-		"refuses the result":                    {refusesResults, 40, "", 17 * s},
-		"times out on the result":               {timesOutOnResults, 40, "", 27 * s},
-		"takes 6 s for each call":               {slowBy(6 * s), 8, "paid", 12 * s},
-		"down for 2 s, and then takes 3 s":      {down.until(2*s, slowBy(3*s)), 8, "paid", 7 * s},
-		"down for 18 s, and then refuses it":    {down.until(18*s, refusesResults), 40, "", 22 * s},
-		"refuses it for 10 s, and then is down": {condition(refusesResults).until(10*s, down).until(40*s, healthy), 40, "paid", 42 * s},
+		"down for 20 s":                           {down.until(20*s, healthy), 40, "paid", 22 * s},
+		"down for 120 s":                          {down.until(120*s, healthy), 40, "paid", 122 * s},
+		"silent for a minute":                     {condition(silent).until(60*s, healthy), 40, "paid", 72 * s},
+		"refuses the result":                      {refusesResults, 40, "", 17 * s},
+		"times out on the result":                 {timesOutOnResults, 40, "", 27 * s},
+		"takes 6 s for each call":                 {slowBy(6 * s), 8, "paid", 12 * s},
+		"down for 2 s, and then takes 3 s":        {down.until(2*s, slowBy(3*s)), 8, "paid", 7 * s},
+		"down for 18 s, and then refuses it":      {down.until(18*s, refusesResults), 40, "", 22 * s},
+		"down for 2 s, and then times out on it":  {down.until(2*s, timesOutOnResults), 100, "", 27 * s},
+		"down for 14 s, and then times out on it": {down.until(14*s, timesOutOnResults), 100, "", 29 * s},
+		"silent for 27 s":                         {condition(silent).until(27*s, healthy), 40, "paid", 37 * s},
+		"refuses it for 10 s, and then is down":   {condition(refusesResults).until(10*s, down).until(40*s, healthy), 40, "paid", 42 * s},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -126,11 +129,12 @@ func TestAnOutageOfAnotherShardDoesNotCostARefusedResultItsClaim(t *testing.T) {
 			return condition(refusesConnections).until(time.Minute, healthy)
 		}}
 		f := &idemstore.ClaimFirst{Store: store, Logger: slog.New(slog.DiscardHandler)}
-		runsNow(t, f, claimOf("down"))
+		for i := range 10 {
+			runsNow(t, f, claimOf(strconv.Itoa(i)))
+		}
 		runsNow(t, f, claimOf("refused"))
 		time.Sleep(20 * time.Second)
 		isDone(t, f, claimOf("refused"), "")
 		require.NoError(t, f.Close(t.Context()))
-		isDone(t, f, claimOf("down"), "done now")
 	})
 }

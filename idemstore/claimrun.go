@@ -218,28 +218,25 @@ func (r *claimRun) complete(ctx context.Context, result []byte) error {
 	return nil
 }
 
-// retryCompletion retries for as long as the completed claim would have lasted. A result that the store
-// refuses must not cost the claim, so after half a lease the retries leave it out. But a store that is down
-// has refused nothing, so the result stays unless the store was up before and after the latest failed retry.
-// The first retry may take a third of the lease, in case the store is only slow.
+// retryCompletion retries for as long as the completed claim would have lasted. After half a lease it
+// leaves out a result that the store refuses, since that must not cost the claim. The first retry may
+// take a third of the lease, in case the store is only slow.
 func (r *claimRun) retryCompletion(result []byte) {
 	dropResultAt := time.Now().Add(r.lease / 2)
 	hadResult := result != nil
-	failedLookups := r.runner.failedLookups.Load()
-	var retried, upBefore, upAfter bool
+	// Retries take turns, so a claim also goes by the latest retry of any claim. If each had to find out
+	// by itself that results time out, the leases would end in the queue. Its own retries count as well,
+	// since the other claims may be on a shard that is down.
+	own, shared := storeDown, &r.runner.latestRetry
 	err := r.runner.retry(r.keep, max(storeTimeout, r.lease/renewalsPerLease), func(ctx context.Context) error {
-		if !retried {
-			// Retries take turns, so on a silent store the first one can come after half a lease.
-			// The lookups of the claims that had their turn meanwhile show whether the store is down.
-			upBefore, upAfter = true, r.runner.failedLookups.Load() == failedLookups
-			retried = true
-		}
-		if upBefore && upAfter && time.Now().After(dropResultAt) {
+		latest := max(own, retryFinding(shared.Load()))
+		if latest == storeRefuses && time.Now().After(dropResultAt) {
 			result = nil
 		}
 		err := r.runner.Store.Complete(ctx, r.claim, result, r.keep)
 		if err != nil && !errors.Is(err, ErrLost) && result != nil {
-			upBefore, upAfter = upAfter, r.storeIsUp()
+			own = r.diagnose(latest)
+			shared.Store(int32(own))
 		}
 		return err
 	})
@@ -253,17 +250,29 @@ func (r *claimRun) retryCompletion(result []byte) {
 	}
 }
 
-// storeIsUp looks the claim up. The lookup has its own timeout, since a retry may have used up its time on a
-// result that the store is too slow to take. A renewal can't serve here, since none may follow a Complete.
-func (r *claimRun) storeIsUp() bool {
+// retryFinding is what a failed retry with a result has shown about the store.
+type retryFinding int32
+
+const (
+	storeDown    retryFinding = iota - 1
+	storeUp                   // but perhaps only since the retry; a store counts as up at first
+	storeRefuses              // it was up both before and after the retry
+)
+
+// diagnose looks the claim up after a failed retry. The lookup has its own timeout, since the result may
+// have used up that of the retry. A renewal can't serve here, since none may follow a Complete.
+func (r *claimRun) diagnose(before retryFinding) retryFinding {
 	err := callDetached(context.Background(), storeTimeout, func(ctx context.Context) error {
 		_, _, err := r.runner.Store.Lookup(ctx, r.claim.ID)
 		return err
 	})
-	if err != nil {
-		r.runner.failedLookups.Add(1)
+	switch {
+	case err != nil:
+		return storeDown
+	case before == storeDown:
+		return storeUp
 	}
-	return err == nil
+	return storeRefuses
 }
 
 // log names the claim by its ID in the store, and by the key that the work got from [IDFrom].
