@@ -140,6 +140,7 @@ var (
 )
 
 // The first charge meets an outage and is retried, while the account's other payments wait.
+// A declined card is no error: charge would record it, and return nil.
 func ExampleReceiver() {
 	down := true
 	charge := func(_ context.Context, p Payment) error {

@@ -27,9 +27,9 @@ type Response struct {
 
 // Post repeats a request until its response is final, or ctx ends.
 //
-// Only the API's own refusals mean that nothing was paid. A gateway can answer a retry with 404 or 401
-// after an earlier attempt has paid, and Post returns that response with a nil error. So after any
-// other failing status, or after an error, keep the key, and call Post with it again later.
+// Only the API's own refusal of the payment, such as a declined card, means that nothing was paid. After an
+// error or any other failing status, keep the key for the next try. For example, a gateway can answer a retry
+// with 404 or 401 after an earlier attempt has paid, and Post returns that response with a nil error.
 func Post(ctx context.Context, client *http.Client, url, key string, body []byte) (Response, error) {
 	for backoff := 100 * time.Millisecond; ; backoff = min(2*backoff, 5*time.Second) {
 		resp, err := postOnce(ctx, client, url, key, body)

@@ -15,6 +15,8 @@ import (
 	"github.com/idem-go/idem/idemstore"
 )
 
+// This keeps its keys in memory. For a service that takes payments, copy docs/providers.md, which also
+// lets a call finish after its client has hung up.
 func Example() {
 	user := func(r *http.Request) string { name, _, _ := r.BasicAuth(); return name } // "" answers 401
 	runner := &idemstore.ClaimFirst{Store: idemstore.NewMemory(), KeepFingerprint: true}

@@ -3,13 +3,16 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -106,6 +109,26 @@ func TestSIGTERMDoesNotWaitForever(t *testing.T) {
 	begin(t, addr)
 	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
 	assert.EqualError(t, cmd.Wait(), "exit status 1", "it has given up on the payment")
+}
+
+func TestAPaymentOutlastsItsClient(t *testing.T) {
+	s, err := open(t.Context(), filepath.Join(t.TempDir(), "payments.db"), true)
+	require.NoError(t, err)
+	defer s.closeStore()
+	ctx, hangUp := context.WithCancel(t.Context())
+	defer hangUp()
+	r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/payments", nil)
+	r.SetBasicAuth("ann", "")
+	r.Header.Set("Idempotency-Key", "k1")
+	w := httptest.NewRecorder()
+	s.handler(func(http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			hangUp()
+			assert.NoError(t, r.Context().Err())
+			w.WriteHeader(http.StatusCreated)
+		})
+	}).ServeHTTP(w, r)
+	assert.Equal(t, http.StatusCreated, w.Code)
 }
 
 // The scenes of the demo, against PostgreSQL. A failure after the payment undoes it there.
