@@ -1,8 +1,12 @@
-// Package inboxrun warns of a handler that goes on after its inbox. The retry of such a handler gets
-// idem.ErrDuplicate from the inbox, and if it returns that, the message is acked without the later steps.
-// It also warns of a guard that keeps messages from an inbox's fingerprint.
+// Package inboxrun connects the Receiver and Batch with the inboxes that a handler calls. They put a Run
+// into the handler's context, and each inbox notes its result there.
 //
-// The Receiver and Batch put a Run into the handler's context, and each inbox notes its result there.
+// A Run tells an inbox how many attempts its message has used. If that count has fallen, the message has
+// been redriven, and the inbox forgets its earlier timeouts.
+//
+// A Run also warns of a handler that goes on after its inbox. The retry of such a handler gets
+// idem.ErrDuplicate from the inbox, and if it returns that, the message is acked without the later steps.
+// Another warning is for a guard that keeps messages from an inbox's fingerprint.
 package inboxrun
 
 import (
