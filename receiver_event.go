@@ -43,8 +43,9 @@ type Event struct {
 	// Kafka, JetStream, Redis and RabbitMQ have.
 	//
 	// SentAt is zero if the time is unknown. A time in 1970 or earlier counts as unknown, since it is a
-	// counter or a placeholder. SentAt is also zero if the broker reports a redelivery, since a handler
-	// may have delayed that message on purpose.
+	// counter or a placeholder. So does a time after the year 9999, which has the wrong unit, and which
+	// JSON can't encode. SentAt is also zero if the broker reports a redelivery, since a handler may
+	// have delayed that message on purpose.
 	SentAt time.Time
 }
 
@@ -130,7 +131,7 @@ func (t *task[D]) readSentAt() {
 	if d, ok := dated.(RedeliveryReporter); ok && d.Redelivered() {
 		return
 	}
-	if sent := dated.SentAt(); sent.UTC().Year() > 1970 {
+	if sent := dated.SentAt(); sent.UTC().Year() > 1970 && sent.Year() <= 9999 {
 		t.sentAt = sent
 	}
 }

@@ -62,11 +62,18 @@ func (d *Delivery) System() string { return "rabbitmq" }
 // SentAt returns the message's property Timestamp, for [idem.Event.SentAt]. It is zero unless the
 // producer sets that property. A [Publisher] sets none by default; the example shows a hook that does.
 //
+// AMQP's timestamps are in seconds, but many producers write milliseconds. So SentAt reads a timestamp
+// beyond the year 9999 as milliseconds.
+//
 // SentAt is also zero if the message has the header x-death or x-delay. Such a message has waited on
 // purpose, in a retry queue or a delayed exchange, so its age doesn't mean that the consumer is behind.
 func (d *Delivery) SentAt() time.Time {
 	if d.msg.Headers[deathsHeader] != nil || d.msg.Headers["x-delay"] != nil {
 		return time.Time{}
+	}
+	const year10000 = 253402300800 // in Unix seconds; as milliseconds, a day in 1978
+	if number := d.msg.Timestamp.Unix(); number >= year10000 {
+		return time.UnixMilli(number)
 	}
 	return d.msg.Timestamp
 }

@@ -28,6 +28,12 @@ func TestSentAtIsTheTimestampOfAMessageThatWasNotDelayed(t *testing.T) {
 
 	q.send("", q.name, amqp.Publishing{Timestamp: sent})
 	require.Equal(t, sent, next())
+	q.send("", q.name, amqp.Publishing{Timestamp: time.Unix(sent.UnixMilli(), 0)})
+	require.Equal(t, sent, next(), "in milliseconds")
+	for _, number := range []int64{sent.UnixMicro(), sent.UnixNano()} {
+		q.send("", q.name, amqp.Publishing{Timestamp: time.Unix(number, 0)})
+		require.Zero(t, next(), "in a smaller unit")
+	}
 	q.send("", q.name, amqp.Publishing{})
 	require.Zero(t, next(), "without a timestamp")
 	q.send("", q.dead, amqp.Publishing{Timestamp: sent})

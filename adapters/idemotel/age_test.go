@@ -22,7 +22,7 @@ func TestAMessagesAgeEndsWhenItsFirstRunBegins(t *testing.T) {
 		"a success":                 {ago(time.Minute), nil, "60"},
 		"retries":                   {ago(time.Minute), errBroken, "60"},
 		"a clock that is ahead":     {ago(-time.Minute), nil, "0"},
-		"milliseconds as seconds":   {fixed(time.Unix(1700000000000, 0)), nil, "0"},
+		"milliseconds as seconds":   {fixed(time.Unix(1700000000000, 0)), nil, ""},
 		"no time":                   {fixed(time.Time{}), nil, ""},
 		"a requeue after a backoff": {ago(time.Minute), idem.WithOutcome(nil, idem.Requeue), ""},
 	} {
@@ -39,6 +39,14 @@ func TestAMessagesAgeEndsWhenItsFirstRunBegins(t *testing.T) {
 			require.Subset(t, findAll(t, `idem_message_age_seconds_bucket.*le="(\w+)"`, scrape()), []string{"600", "86400"})
 		})
 	}
+}
+
+func TestAMessageThatIsReturnedWithoutARunHasAnAge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		scrape := scraped(t)
+		idemotel.Observe()(t.Context(), idem.Event{Result: idem.Returned, Reason: "held", Name: "orders", SentAt: ago(time.Hour)()})
+		require.Equal(t, []string{"3600"}, findAll(t, `idem_message_age_seconds_sum\S+ (\S+)`, scrape()))
+	})
 }
 
 func ago(d time.Duration) func() time.Time { return func() time.Time { return time.Now().Add(-d) } }

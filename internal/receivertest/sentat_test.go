@@ -2,11 +2,13 @@ package receivertest
 
 import (
 	"context"
+	"encoding/json"
 	"log/slog"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	. "github.com/idem-go/idem"
@@ -28,16 +30,22 @@ func TestSentAtIsKnownOnlyForAFirstDeliveryWithARealTime(t *testing.T) {
 		d    dated
 		want time.Time
 	}{
-		"a first delivery": {d: dated{sent: sent}, want: sent},
-		"a redelivery":     {d: dated{sent: sent, redelivered: true}},
-		"no time":          {},
-		"a placeholder":    {d: dated{sent: time.UnixMilli(-1)}},
-		"a high counter":   {d: dated{sent: sent.Add(-time.Millisecond).In(time.FixedZone("east", 3600))}},
+		"a first delivery":      {d: dated{sent: sent}, want: sent},
+		"a redelivery":          {d: dated{sent: sent, redelivered: true}},
+		"no time":               {},
+		"a placeholder":         {d: dated{sent: time.UnixMilli(-1)}},
+		"a wrong unit":          {d: dated{sent: time.UnixMilli(sent.UnixNano())}},
+		"past 9999 in its zone": {d: dated{sent: time.Date(10000, 1, 1, 0, 0, 0, 0, time.FixedZone("east", 3600))}},
+		"a high counter":        {d: dated{sent: sent.Add(-time.Millisecond).In(time.FixedZone("east", 3600))}},
 	} {
 		var got []time.Time
 		r := Receiver[*dated]{
-			Handle:  func(context.Context, *dated) error { return nil },
-			Observe: func(_ context.Context, e Event) { got = append(got, e.SentAt) },
+			Handle: func(context.Context, *dated) error { return nil },
+			Observe: func(_ context.Context, e Event) {
+				got = append(got, e.SentAt)
+				_, err := json.Marshal(e)
+				assert.NoError(t, err, name)
+			},
 		}
 		test.d.AutoAck = NewAutoAck("a", ID)
 		require.NoError(t, r.Receive(t.Context(), &test.d))
