@@ -43,9 +43,10 @@ func (s *scan) takePage(ctx context.Context) ([]amqp.Delivery, error) {
 	tag := fmt.Sprint("idem-scan-", s.fetched)
 	page, err := adapter.Open(grace, func() ([]amqp.Delivery, error) { return s.consumePage(tag) }, func([]amqp.Delivery) {})
 	if err != nil {
-		_ = closeConnection(s.conn) // or the page's consumer would get what the scan requeues
+		s.disconnect(ctx) // or the page's consumer would get what the scan requeues
 		return nil, cmp.Or(ctx.Err(), err)
 	}
+	s.holdsPages = s.holdsPages || len(page) > 0
 	return page, nil
 }
 

@@ -256,6 +256,42 @@ func TestAFailedPageLosesNothing(t *testing.T) {
 	}
 }
 
+func TestAScanWarnsIfItLosesItsConnectionWithPages(t *testing.T) {
+	var logged testkit.Log
+	defer log.SetOutput(log.Writer()) // which SetDefault changes too
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(logged.Logger())
+	const inAPage, beforeANewPage = pagesFrom + 1, pagesFrom + pageSize
+	cut := func(q *pagedQueue, _ func()) { q.proxy.Cut() }
+	for name, c := range map[string]struct {
+		after    int // letters
+		fault    func(q *pagedQueue, interrupt func())
+		warnings int
+	}{
+		"a cut within a page":   {inAPage, cut, 1},
+		"a cut between pages":   {beforeANewPage, cut, 1},
+		"a cut before any page": {1, cut, 0},
+		"a cut during the requeue": {inAPage, func(q *pagedQueue, _ func()) {
+			q.proxy.FailWhen(func(request []byte) bool { return bytes.Contains(request, []byte{0, 60, 0, 120}) }, testproxy.CutRequest) // basic.nack
+		}, 1},
+		"an interrupt": {inAPage, func(_ *pagedQueue, interrupt func()) { interrupt() }, 0},
+		"no fault":     {inAPage, func(*pagedQueue, func()) {}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			q := newPagedQueue(t)
+			ctx, interrupt := context.WithCancel(t.Context())
+			defer interrupt()
+			seen := 0
+			for range q.letters.List(ctx, idemdlq.Filter{}) {
+				if seen++; seen == c.after {
+					c.fault(q, interrupt)
+				}
+			}
+			assert.Len(t, logged.Lines("may stay hidden", q.dead), c.warnings)
+		})
+	}
+}
+
 // The broker closes only the channel if a scan outlasts its consumer timeout.
 func TestAClosedChannelIsNotTakenForLostLetters(t *testing.T) {
 	var logged testkit.Log

@@ -39,6 +39,7 @@ type scan struct {
 	redelivered bool            // the latest message was
 	unlimited   bool            // the queue is known to have no delivery limit
 	warned      bool            // of the default delivery limit
+	holdsPages  bool            // whose consumers are cancelled
 
 	unread             []amqp.Delivery // fetched, and not yet shown to the filter
 	fetched, bodyBytes int64
@@ -178,7 +179,7 @@ func (s *scan) remove(letter *deadLetter) error {
 
 // close requeues what wasn't removed. After an error, the last removals may not have taken effect.
 func (s *scan) close(ctx context.Context) error {
-	defer func() { _ = closeConnection(s.conn) }()
+	defer s.disconnect(ctx)
 	s.takeEarlierRequeues(ctx)
 	// A list that is interrupted shouldn't cost the order, so the requeues outlast ctx for a while.
 	grace, cancel := withGrace(ctx)
@@ -190,6 +191,18 @@ func (s *scan) close(ctx context.Context) error {
 		}
 		return s.closeChannel()
 	})
+}
+
+// disconnect closes the connection, and warns if the broker's node may have crashed with the scan's pages.
+// Before RabbitMQ 4.3, a quorum queue takes back only the messages of a lost node's active consumers.
+func (s *scan) disconnect(ctx context.Context) {
+	lost := s.conn.IsClosed() || closeConnection(s.conn) != nil
+	if lost && s.holdsPages {
+		logging.Log(ctx, nil, slog.LevelWarn, "idemamqp: the connection was lost during a long scan, so dead letters may stay hidden", "queue", s.queue.from,
+			"hint", "before RabbitMQ 4.3, a crashed node can keep them; compare the next count with rabbitmqctl list_queues, "+
+				"and see docs/runbook.md#hidden-dead-letters-on-rabbitmq")
+	}
+	s.holdsPages = false
 }
 
 // withGrace returns a context that ends refillTimeout after ctx.
