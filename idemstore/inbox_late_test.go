@@ -198,6 +198,27 @@ func TestAMessageThatHangsGetsNoFreeRuns(t *testing.T) {
 	}
 }
 
+func TestARedriveForgetsThatItsMessageHung(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		runner, runs := queuedRunner{wait: time.Second}, 0
+		inbox := idemstore.Inbox(&runner, "billing", func(ctx context.Context, d *inboxtest.Delivery) error {
+			if d.ID != "m" {
+				return nil
+			}
+			runs++
+			return hangs(ctx)
+		}, inboxLogTo(io.Discard))
+		r := idem.Receiver[*inboxtest.Delivery]{Handle: inbox, MaxAttempts: 3, Timeout: runTimeout, HoldTimeout: time.Hour, Logger: discard}
+		time.AfterFunc(runTimeout, func() { attemptsOf(inbox, "another", 1) }) // so m counts as one that hangs
+		_ = r.Receive(t.Context(), &inboxtest.Delivery{ID: "m"})
+		assert.Equal(t, 3, runs)
+
+		runner.wait, runs = 9*time.Second, 0
+		_ = r.Receive(t.Context(), &inboxtest.Delivery{ID: "m"})
+		assert.Equal(t, 3+15, runs, "the redriven message has its free runs")
+	})
+}
+
 func TestAWaitMovesNoDeadline(t *testing.T) {
 	for name, c := range map[string]struct{ runnersLimit, cancelAfter, want time.Duration }{
 		"a middleware's deadline": {0, time.Hour, runTimeout},
@@ -221,7 +242,7 @@ func TestLateTimeoutsGetOneWarning(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var log testkit.Log
 			attemptsOf(eachKindOfInbox(queuedRunner{wait: wait}, hangs, &log)["Inbox"], "m", 3)
-			assert.Len(t, log.Lines("WARN", "waited=9s", "timeout=10s", "WithMaxTransactions"), warnings)
+			assert.Len(t, log.Lines("WARN", "waited="+wait.String(), "timeout=10s", "WithMaxTransactions"), warnings)
 		})
 	}
 }

@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"cmp"
+	"runtime"
 	"slices"
 	"testing"
 	"time"
@@ -221,9 +222,11 @@ func TestRetriesKeepUpUnderAQuotaThatIsAlwaysUsedUp(t *testing.T) {
 }
 
 // Small batches of both kinds can use up the quota between them, which keeps them small for a while.
-// That takes bad luck.
+// That takes bad luck. Its odds depend on the scheduler, so the test has one processor. There about 3 runs
+// in 10,000 are slow, and 1 in 100 if batches of retries don't get their full size or their longer wait.
 func TestSmallBatchesRarelyUseUpAQuota(t *testing.T) {
 	testkit.Slow(t)
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	l := manual(refusals, 6*time.Second)
 	l.Batch, l.Workers, l.Timeout, l.LongestBackoff = idem.BatchOptions{Size: 6, Concurrency: 2}, 12, 3*time.Second, 4*time.Second
 	l.Guard, l.Duplicates, l.Grouped, l.Quarantine, l.Redelivered, l.StoreTime = memoryGuard, true, true, true, true, 5*time.Millisecond
