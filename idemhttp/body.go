@@ -29,7 +29,8 @@ func readBody(w http.ResponseWriter, r *http.Request, limit int64) (chunks, erro
 	}
 	if !isWhole(r, body) {
 		return nil, bodyConsumed.because(fmt.Errorf("%d bytes were left, and ContentLength is %d: "+
-			"middleware that reads the body, or parses it as a form, must put it back", body.size(), r.ContentLength))
+			"middleware that reads the body, or parses it as a form, must put it back, "+
+			"and must set ContentLength if it has changed the body", body.size(), r.ContentLength))
 	}
 	return body, nil
 }

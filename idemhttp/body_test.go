@@ -56,6 +56,16 @@ func TestBodyAfterOtherMiddleware(t *testing.T) {
 	}
 }
 
+func TestTheErrorForAShortenedBodySaysToSetContentLength(t *testing.T) {
+	const short = `{"name":"Ann"}`
+	sent := body(`{"name": "Ann"}`)
+	shorten := func(r *http.Request) { r.Body = io.NopCloser(strings.NewReader(short)) }
+	s := serve(t, nil)
+	assert.Equal(t, refused(500, "body-consumed"), s.post(sent, shorten))
+	assert.Len(t, s.logs.Lines("must set ContentLength"), 1)
+	assert.Equal(t, ran(201, "run 1"), s.post(sent, shorten, func(r *http.Request) { r.ContentLength = int64(len(short)) }))
+}
+
 func TestAnUploadAllocatesAboutItsSize(t *testing.T) {
 	const size = 8 << 20
 	file := strings.Repeat("x", size)

@@ -91,8 +91,9 @@ func (x *exchange) callHandler(ctx context.Context) {
 		}
 	case ctx.Err() == nil && !x.isGRPC():
 		x.warnOnce("the handler wrote nothing, which counts as 200 and commits its work; " +
-			"write a status; use idemgin for gin, idemecho for echo v4, idemecho5 for echo v5, idemhuma for Huma, " +
-			"and idemfiber for Fiber in place of adaptor.HTTPMiddleware, which runs the handler after the commit")
+			"write a status, and put middleware that writes the response inside the endpoint; " +
+			"with oapi-codegen on gin, put idemgin on the router's group, not into Middlewares; " +
+			"if you wrap Handler for a framework, use idemgin, idemecho, idemecho5, idemhuma or idemfiber instead")
 	}
 }
 

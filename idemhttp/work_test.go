@@ -101,7 +101,7 @@ func TestHeadersCountForMaxAnswer(t *testing.T) {
 }
 
 func TestTrapsAreLoggedOnce(t *testing.T) {
-	for status, want := range map[int]string{0: "wrote nothing", 200: "", 303: "", 307: "gets 422", 308: "gets 422"} {
+	for status, want := range map[int]string{0: "middleware that writes the response inside", 200: "", 303: "", 307: "gets 422", 308: "gets 422"} {
 		s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
 			if status != 0 {
 				w.WriteHeader(status)

@@ -54,7 +54,8 @@ import (
 )
 
 // Middleware runs the rest of the chain once for each key, and replays its response to duplicates.
-// Register it after recovery, error handling and authentication.
+// Register it after recovery, error handling and authentication, but before middleware that writes the
+// handler's response.
 //
 // A status that the handler has written decides: 2xx and 3xx commit, and others roll back.
 // Without one, c.Error and c.Abort roll back. Middleware further out can then render c.Errors;

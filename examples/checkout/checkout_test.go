@@ -84,7 +84,9 @@ func (r *rig) submit(page, name, card string) string { return r.visit(fill(page,
 
 // expire does to a form's key what the end of Policy.Keep does.
 func (r *rig) expire(page string) {
-	id := r.endpoint.ID("a", attribute(page, `"key" value`))
+	req := httptest.NewRequest(http.MethodGet, "/", nil)
+	req.AddCookie(&http.Cookie{Name: "customer", Value: "a"})
+	id := r.endpoint.ID(customer(req), attribute(page, `"key" value`))
 	for _, id := range []idemstore.ID{id, idemstore.NewID("fingerprint", string(id[:]))} {
 		_, err := r.runner.Store.Forget(r.t.Context(), id)
 		require.NoError(r.t, err)

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"database/sql"
 	"errors"
 	"fmt"
@@ -83,13 +84,14 @@ func (s *shop) routes() http.Handler {
 	return csrf.Handler(mux)
 }
 
-// customer stands in for your authentication. Return the user's id, not a session's secret: it may be logged.
+// customer names a guest by the hash of a session cookie, since a scope may be logged. For a customer who
+// has logged in, return the user's id.
 func customer(r *http.Request) string {
 	cookie, err := r.Cookie("customer")
-	if err != nil {
+	if err != nil || cookie.Value == "" {
 		return ""
 	}
-	return cookie.Value
+	return fmt.Sprintf("guest:%x", sha256.Sum256([]byte(cookie.Value)))
 }
 
 // home sets the only cookie. After two clicks the browser gets a replayed response, which has no cookies.
