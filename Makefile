@@ -123,14 +123,16 @@ LISTS ?= test/mutants.txt test/simulation/mutants.txt
 mutants: services ## break each rule of LISTS, and see a test fail
 	go run ./test/tools/mutants -run '$(RULES)' $(LISTS)
 
-# The words of atomic operations, and an int, are smaller on 386 and on arm.
+# The words of atomic operations, and an int, are smaller on 386 and on arm. The guard has assembly for arm64.
 .PHONY: narrow
 narrow: export CGO_ENABLED = 0
-narrow: ## test the root module on 386 if the kernel can, build it for arm
+narrow: ## test the root module on 386 if the kernel can, build it for arm and arm64
 	@GOARCH=386 go test -c -o narrow.test . && { ./narrow.test -test.run '^$$' >/dev/null 2>&1; rc=$$?; rm -f narrow.test; \
 		if [ $$rc = 126 ]; then echo "NOT RUN: this kernel runs no 386 programs"; GOARCH=386 go vet ./...; \
 		else GOARCH=386 go test -count=1 . ./internal/... ./idemstore ./idemhttp; fi; }
 	GOARCH=arm go vet ./...
+	GOARCH=arm64 go build .
+	GOARCH=arm64 go vet ./internal/idset
 
 # The go command fetches these toolchains from the module proxy. The oldest is too old for go.work.
 OLDEST_GO := go1.24.13

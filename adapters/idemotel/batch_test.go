@@ -44,3 +44,10 @@ func TestEachEventOfABatchIsInTheTraceOfItsOwnOrder(t *testing.T) {
 		}
 	})
 }
+
+func TestTraceOfReadsEachSpellingThatTraceAccepts(t *testing.T) {
+	otel.SetTextMapPropagator(propagation.TraceContext{})
+	for _, name := range []string{"traceparent", "Traceparent", "TRACEPARENT"} {
+		assert.Equal(t, map[string]string{"traceparent": "00-1-2-01"}, traceOf(&delivery{headers: map[string]string{name: "00-1-2-01"}}), name)
+	}
+}

@@ -1,7 +1,10 @@
 package idemotel_test
 
 import (
+	"cmp"
 	"context"
+	"net/textproto"
+	"strings"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/adapters/idemotel"
@@ -21,7 +24,9 @@ type Delivery interface {
 func traceOf(d Delivery) map[string]string {
 	headers := map[string]string{}
 	for _, name := range otel.GetTextMapPropagator().Fields() {
-		if value := d.Header(name); value != "" {
+		// Most brokers tell traceparent, Traceparent and TRACEPARENT apart, and Trace accepts all three.
+		value := cmp.Or(d.Header(name), d.Header(textproto.CanonicalMIMEHeaderKey(name)), d.Header(strings.ToUpper(name)))
+		if value != "" {
 			headers[name] = value
 		}
 	}
