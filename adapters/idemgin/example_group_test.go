@@ -41,7 +41,7 @@ func ExampleMiddleware_generatedServer() {
 	router := gin.New()
 	keyed := idemgin.Middleware(endpoint)
 	api := router.Group("", authenticate, func(c *gin.Context) {
-		if c.FullPath() == "/payments" { // each route that needs a key
+		if c.FullPath() != "/login" { // each route that needs no key
 			keyed(c)
 		}
 	})

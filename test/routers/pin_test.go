@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -61,18 +62,24 @@ func TestTheManualsLimitOnWrongPINsHoldsForConcurrentGuesses(t *testing.T) {
 	require.NoError(t, err)
 	endpoint, err := idemhttp.New(store.InTx(pgx.TxOptions{}), "transfer", idemhttp.Policy{Scope: tenantAndUser})
 	require.NoError(t, err)
+	type hangUpKey struct{}
 	var checked atomic.Int32
 	isRight := func(r *http.Request) bool {
 		checked.Add(1)
+		r.Context().Value(hangUpKey{}).(context.CancelFunc)() // a guesser doesn't wait to be counted
 		return r.FormValue("pin") == "4711"
 	}
-	h := endpoint.Handler(requirePIN(pool, isRight, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusCreated) }))
+	transfer := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusCreated) }
+	mux := http.NewServeMux()
+	mux.Handle("POST /transfers", detach(endpoint.Handler(requirePIN(pool, isRight, transfer)), 10*time.Second))
 	try := func(key, pin string) int {
-		ctx := context.WithValue(t.Context(), callerKey{}, caller{"north", "ann"})
-		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/", strings.NewReader("pin="+pin))
+		ctx, hangUp := context.WithCancel(context.WithValue(t.Context(), callerKey{}, caller{"north", "ann"}))
+		defer hangUp()
+		ctx = context.WithValue(ctx, hangUpKey{}, hangUp)
+		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/transfers", strings.NewReader("pin="+pin))
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		r.Header.Set("Idempotency-Key", key)
-		h.ServeHTTP(refusalWriter{w}, r)
+		mux.ServeHTTP(refusalWriter{w}, r)
 		return w.Code
 	}
 	require.Equal(t, http.StatusCreated, try("right", "4711"))
