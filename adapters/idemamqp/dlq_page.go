@@ -42,11 +42,11 @@ func (s *scan) takePage(ctx context.Context) ([]amqp.Delivery, error) {
 	defer cancel()
 	tag := fmt.Sprint("idem-scan-", s.fetched)
 	page, err := adapter.Open(grace, func() ([]amqp.Delivery, error) { return s.consumePage(tag) }, func([]amqp.Delivery) {})
+	s.holdsPages = s.holdsPages || len(page) > 0 || err != nil // a failed page's consumer may be cancelled too
 	if err != nil {
 		s.disconnect(ctx) // or the page's consumer would get what the scan requeues
 		return nil, cmp.Or(ctx.Err(), err)
 	}
-	s.holdsPages = s.holdsPages || len(page) > 0
 	return page, nil
 }
 

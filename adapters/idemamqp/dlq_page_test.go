@@ -263,16 +263,26 @@ func TestAScanWarnsIfItLosesItsConnectionWithPages(t *testing.T) {
 	slog.SetDefault(logged.Logger())
 	const inAPage, beforeANewPage = pagesFrom + 1, pagesFrom + pageSize
 	cut := func(q *pagedQueue, _ func()) { q.proxy.Cut() }
+	cutAt := func(method ...byte) func(*pagedQueue, func()) {
+		return func(q *pagedQueue, _ func()) {
+			q.proxy.FailWhen(func(request []byte) bool { return bytes.Contains(request, method) }, testproxy.CutRequest)
+		}
+	}
 	for name, c := range map[string]struct {
 		after    int // letters
 		fault    func(q *pagedQueue, interrupt func())
 		warnings int
 	}{
-		"a cut within a page":   {inAPage, cut, 1},
-		"a cut between pages":   {beforeANewPage, cut, 1},
-		"a cut before any page": {1, cut, 0},
-		"a cut during the requeue": {inAPage, func(q *pagedQueue, _ func()) {
-			q.proxy.FailWhen(func(request []byte) bool { return bytes.Contains(request, []byte{0, 60, 0, 120}) }, testproxy.CutRequest) // basic.nack
+		"a cut within a page":              {inAPage, cut, 1},
+		"a cut between pages":              {beforeANewPage, cut, 1},
+		"a cut before any page":            {1, cut, 0},
+		"a cut at the first page's cancel": {1, cutAt(0, 60, 0, 30), 1},
+		"a cut during the requeue":         {inAPage, cutAt(0, 60, 0, 120), 1},
+		"a page fails on a healthy node":   {inAPage, func(q *pagedQueue, _ func()) { q.remove(q.dead) }, 0},
+		"an interrupt on a silent node": {inAPage, func(q *pagedQueue, interrupt func()) {
+			testkit.Slow(q)
+			q.proxy.Freeze()
+			interrupt()
 		}, 1},
 		"an interrupt": {inAPage, func(_ *pagedQueue, interrupt func()) { interrupt() }, 0},
 		"no fault":     {inAPage, func(*pagedQueue, func()) {}, 0},

@@ -39,7 +39,7 @@ type scan struct {
 	redelivered bool            // the latest message was
 	unlimited   bool            // the queue is known to have no delivery limit
 	warned      bool            // of the default delivery limit
-	holdsPages  bool            // whose consumers are cancelled
+	holdsPages  bool            // the scan has taken a page, and has cancelled its consumer
 
 	unread             []amqp.Delivery // fetched, and not yet shown to the filter
 	fetched, bodyBytes int64

@@ -60,13 +60,22 @@ type letterRow struct {
 func newLetterRow(l idemdlq.Letter, withBody bool) letterRow {
 	r := letterRow{
 		ID: l.ID, MessageID: l.MessageID, ReadID: l.ReadID, Origin: l.Origin,
-		Time: l.Time.UTC(), Deliveries: l.Deliveries, Error: l.Error,
+		Time: timeOf(l), Deliveries: l.Deliveries, Error: l.Error,
 	}
 	if withBody {
 		r.Sum = sumOf(l)
 		r.content = newContent(l.Properties, l.Headers, l.Body)
 	}
 	return r
+}
+
+// timeOf returns a dead letter's time in UTC. A time after the year 9999 counts as unknown, since its
+// producer has used the wrong unit, and JSON can't encode it.
+func timeOf(l idemdlq.Letter) time.Time {
+	if t := l.Time.UTC(); t.Year() <= 9999 {
+		return t
+	}
+	return time.Time{}
 }
 
 func (r letterRow) columns() []column {

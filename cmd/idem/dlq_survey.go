@@ -53,7 +53,7 @@ type tally struct {
 
 func (t *tally) add(l idemdlq.Letter) {
 	t.count++
-	if l.Time.IsZero() {
+	if timeOf(l).IsZero() {
 		t.undated++
 		return
 	}

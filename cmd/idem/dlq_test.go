@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"encoding/json"
 	"io"
 	"os"
 	"strconv"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/internal/testkit"
 )
 
@@ -178,6 +180,16 @@ func TestARedriveCompressesOnlyWhatIsTooLarge(t *testing.T) {
 		})
 	}
 	require.Equal(t, []kgo.CompressionCodecType{kgo.CodecNone, kgo.CodecNone, kgo.CodecGzip}, codecs)
+}
+
+func TestATimeBeyondTheYearsOfJSONIsUnknown(t *testing.T) {
+	letter := idemdlq.Letter{ID: "0@1", Time: time.UnixMilli(time.Now().UnixMicro())}
+	row, err := json.Marshal(newLetterRow(letter, true))
+	require.NoError(t, err)
+	require.NotContains(t, string(row), `"time"`)
+	var counted tally
+	counted.add(letter)
+	require.Equal(t, tally{count: 1, undated: 1}, counted)
 }
 
 func TestABinaryFieldIsPrintedInBase64(t *testing.T) {
