@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261231102902-e7ca86ea850a
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261231102902-e7ca86ea850a
+	github.com/idem-go/idem v0.0.0-20261231161039-8f415693144c
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261231155345-1c6f91f30734
 	gorm.io/gorm v1.31.2
 )
 
