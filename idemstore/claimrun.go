@@ -250,7 +250,8 @@ func (r *claimRun) retryCompletion(result []byte) {
 	}
 }
 
-// retryFinding is what a failed retry with a result has shown about the store.
+// retryFinding is what a failed retry with a result has shown about the store. The values are
+// ordered: a higher one is closer to dropping the result.
 type retryFinding int32
 
 const (
