@@ -138,3 +138,22 @@ func TestAnOutageOfAnotherShardDoesNotCostARefusedResultItsClaim(t *testing.T) {
 		require.NoError(t, f.Close(t.Context()))
 	})
 }
+
+// Duplicates have taken half of the claims, whose leases have ended in the outage.
+func TestALostClaimIsNoRefusalOfTheOthersResults(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := ailing{idemstore.NewMemory(), func(idemstore.ID) condition { return condition(refusesConnections).until(time.Minute, healthy) }}
+		f := &idemstore.ClaimFirst{Store: store, Logger: slog.New(slog.DiscardHandler)}
+		for i := range 40 {
+			runsNow(t, f, claimOf(strconv.Itoa(i)))
+		}
+		time.Sleep(45 * time.Second)
+		for i := range 20 {
+			runsNow(t, &idemstore.ClaimFirst{Store: store.Memory}, claimOf(strconv.Itoa(i)))
+		}
+		require.NoError(t, f.Close(t.Context()))
+		for i := range 40 {
+			isDone(t, f, claimOf(strconv.Itoa(i)), "done now")
+		}
+	})
+}
