@@ -292,7 +292,10 @@ func TestAScanWarnsIfItLosesItsConnectionWithPages(t *testing.T) {
 			ctx, interrupt := context.WithCancel(t.Context())
 			defer interrupt()
 			seen := 0
-			for range q.letters.List(ctx, idemdlq.Filter{}) {
+			for _, err := range q.letters.List(ctx, idemdlq.Filter{}) {
+				if seen < c.after {
+					require.NoError(t, err)
+				}
 				if seen++; seen == c.after {
 					c.fault(q, interrupt)
 				}
