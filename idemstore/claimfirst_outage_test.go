@@ -133,7 +133,7 @@ func TestAnOutageOfAnotherShardDoesNotCostARefusedResultItsClaim(t *testing.T) {
 			runsNow(t, f, claimOf(strconv.Itoa(i)))
 		}
 		runsNow(t, f, claimOf("refused"))
-		time.Sleep(20 * time.Second)
+		time.Sleep(20 * time.Second) // simulated: past half of the lease, but not its end
 		isDone(t, f, claimOf("refused"), "")
 		require.NoError(t, f.Close(t.Context()))
 	})
@@ -147,7 +147,7 @@ func TestALostClaimIsNoRefusalOfTheOthersResults(t *testing.T) {
 		for i := range 40 {
 			runsNow(t, f, claimOf(strconv.Itoa(i)))
 		}
-		time.Sleep(45 * time.Second)
+		time.Sleep(45 * time.Second) // simulated: the leases have ended, and the store is still down
 		for i := range 20 {
 			runsNow(t, &idemstore.ClaimFirst{Store: store.Memory}, claimOf(strconv.Itoa(i)))
 		}
