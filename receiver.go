@@ -36,7 +36,8 @@ type Receiver[D Delivery] struct {
 
 	// Handle handles a message. After an error, or a panic, it is called again; see
 	// [WithOutcome] for other ways to end. It may settle the delivery itself; then
-	// that decides, whatever Handle returns.
+	// that decides, whatever Handle returns. But inside a Do or Once, return an error after
+	// a requeue or a rejection, since nil would mark the message as handled.
 	Handle func(ctx context.Context, d D) error
 
 	// Timeout is the deadline of each run's context, which then also ends when Handle returns.

@@ -67,6 +67,7 @@ const (
 	// later, through the same queue and under the same id, and that the broker has
 	// accepted that copy. This delivery is acked, and the later one runs. If the broker
 	// can delay a message itself, use that instead. For a retry topic, see docs/receiver.md.
+	// An inbox rolls back after Postpone, so a copy in its outbox or in AfterCommit is lost.
 	Postpone
 )
 

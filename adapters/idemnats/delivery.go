@@ -119,8 +119,14 @@ func (d *Delivery) Requeue(ctx context.Context, cause error) error {
 }
 
 // Postpone makes JetStream deliver the message again after a delay. A handler that can't do its
-// work yet returns d.Postpone(ctx, time.Hour), for example. It returns an error if MaxDeliver
-// doesn't allow another delivery.
+// work yet ends like this:
+//
+//	return errors.Join(errTooEarly, d.Postpone(ctx, time.Hour))
+//
+// errTooEarly is any error of the handler's own, and uses no attempt. Without it the result is nil, which
+// commits the claim of Do, Once or a store's First, so the next delivery would be skipped as a duplicate.
+//
+// Postpone returns an error if MaxDeliver doesn't allow another delivery.
 //
 // A postponed message counts against the consumer's MaxAckPending, which is 1,000 by default. At
 // that limit no new message is delivered, and Run warns. Set it above the number that may wait.

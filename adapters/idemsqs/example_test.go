@@ -3,6 +3,7 @@ package idemsqs_test
 import (
 	"context"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"log"
 	"time"
@@ -46,12 +47,15 @@ func Example() {
 }
 
 func ExampleNewDelivery() {
-	handle := func(ctx context.Context, d *idemsqs.Delivery) error { return d.Postpone(ctx, time.Hour) }
+	errTooEarly := errors.New("too early")
+	handle := func(ctx context.Context, d *idemsqs.Delivery) error {
+		return errors.Join(errTooEarly, d.Postpone(ctx, time.Hour))
+	}
 
 	d := idemsqs.NewDelivery("orders", types.Message{Body: aws.String("5 dollars")})
 	err := handle(context.Background(), d)
 	fmt.Println(err, d.Settled())
-	// Output: <nil> Requeue
+	// Output: too early Requeue
 }
 
 func ExampleRedrive() {

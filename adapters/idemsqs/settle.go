@@ -30,8 +30,15 @@ func (d *Delivery) Requeue(ctx context.Context, cause error) error {
 }
 
 // Postpone makes SQS deliver the message again after a delay. A handler that can't do its work
-// yet returns d.Postpone(ctx, time.Hour), for example. In a FIFO queue its group waits too, unless
-// this is the last delivery that the redrive policy allows.
+// yet ends like this:
+//
+//	return errors.Join(errTooEarly, d.Postpone(ctx, time.Hour))
+//
+// errTooEarly is any error of the handler's own, and uses no attempt. Without it the result is nil, which
+// commits the claim of Do, Once or a store's First, so the next delivery would be skipped as a duplicate.
+//
+// In a FIFO queue the message's group waits too, unless this is the last delivery that the redrive
+// policy allows.
 //
 // The delay is rounded up to whole seconds, and cut to what SQS allows: just under 12 hours from
 // the arrival of the message. If SQS can't be reached, the error is [idem.Transient].
