@@ -9,89 +9,119 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/idem-go/idem/idemhttp"
-	"github.com/idem-go/idem/idemstore/pgstore"
+	"github.com/idem-go/idem/internal/testkit"
 )
 
-// requirePIN is the manual's limit on wrong PINs. It runs inside the endpoint.
-func requirePIN(pool *pgxpool.Pool, isRight func(*http.Request) bool, transfer http.HandlerFunc) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		ctx, owner := r.Context(), tenantAndUser(r)
-		db := pgstore.DB(ctx, pool)
-		var wrong int
-		// The lock lasts until the commit, so concurrent guesses see each other's counts.
-		err := db.QueryRow(ctx, `SELECT wrong_pins FROM accounts WHERE owner = $1 FOR NO KEY UPDATE`, owner).Scan(&wrong)
+// checkPIN is the middleware that docs/http.md describes. It knows nothing of idem.
+func checkPIN(pool *pgxpool.Pool, isRight func(*http.Request) bool, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, owner, allowed := r.Context(), tenantAndUser(r), false
+		err := pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
+			var wrong int
+			err := tx.QueryRow(ctx, `SELECT wrong_pins FROM accounts WHERE owner = $1 FOR NO KEY UPDATE`, owner).Scan(&wrong)
+			if err != nil || wrong >= 3 {
+				return err
+			}
+			if allowed = isRight(r); !allowed {
+				_, err = tx.Exec(ctx, `UPDATE accounts SET wrong_pins = wrong_pins + 1 WHERE owner = $1`, owner)
+			}
+			return err
+		})
 		switch {
 		case err != nil:
 			http.Error(w, "try again", http.StatusInternalServerError)
-		case wrong >= 3:
-			http.Error(w, "the account is locked", http.StatusForbidden)
-		case isRight(r):
-			transfer(w, r)
+		case !allowed:
+			http.Error(w, "the PIN is wrong, or the account is locked", http.StatusForbidden)
 		default:
-			if _, err := db.Exec(ctx, `UPDATE accounts SET wrong_pins = wrong_pins + 1 WHERE owner = $1`, owner); err != nil {
-				http.Error(w, "try again", http.StatusInternalServerError)
-				return
-			}
-			w.Header().Set("Refusal", "wrong-pin")
-			w.WriteHeader(http.StatusOK) // commits the count
+			next.ServeHTTP(w, r)
 		}
+	})
+}
+
+// behindPIN puts checkPIN in front of an endpoint. Each client hangs up while its PIN is checked.
+func behindPIN(p *paymentRig, endpoint http.Handler, accept func(pin string) bool) (try func(key, pin string) int) {
+	p.exec("CREATE TABLE accounts AS SELECT 'north/ann' AS owner, 0 AS wrong_pins")
+	pool := p.admin
+	return func(key, pin string) int {
+		ctx, hangUp := context.WithCancel(context.WithValue(p.Context(), callerKey{}, caller{"north", "ann"}))
+		defer hangUp()
+		isRight := func(r *http.Request) bool {
+			hangUp()
+			return accept(r.Header.Get("Pin"))
+		}
+		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/payments", strings.NewReader("cents=500"))
+		r.Header = http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "Idempotency-Key": {key}, "Pin": {pin}}
+		detach(checkPIN(pool, isRight, endpoint), testkit.Patience).ServeHTTP(w, r)
+		return w.Code
 	}
 }
 
-// refusalWriter is for middleware outside the endpoint, which turns a refusal's 200 into 403.
-type refusalWriter struct{ http.ResponseWriter }
-
-func (w refusalWriter) WriteHeader(status int) {
-	if w.Header().Get("Refusal") != "" {
-		status = http.StatusForbidden
-	}
-	w.ResponseWriter.WriteHeader(status)
+// inTxEndpoint returns the payment of docs/http.md, which has its own table.
+func (p *paymentRig) inTxEndpoint() http.Handler {
+	p.exec("DROP TABLE payments; CREATE TABLE payments (number serial, cents int)")
+	mux := http.NewServeMux()
+	require.NoError(p, routePayments(p.Context(), mux, p.admin))
+	return mux
 }
 
 func TestTheManualsLimitOnWrongPINsHoldsForConcurrentGuesses(t *testing.T) {
-	pool, store := openDatabase(t)
-	_, err := pool.Exec(t.Context(), "CREATE TABLE accounts AS SELECT 'north/ann' AS owner, 0 AS wrong_pins")
-	require.NoError(t, err)
-	endpoint, err := idemhttp.New(store.InTx(pgx.TxOptions{}), "transfer", idemhttp.Policy{Scope: tenantAndUser})
-	require.NoError(t, err)
-	type hangUpKey struct{}
-	var checked atomic.Int32
-	isRight := func(r *http.Request) bool {
-		checked.Add(1)
-		r.Context().Value(hangUpKey{}).(context.CancelFunc)() // a guesser doesn't wait to be counted
-		return r.FormValue("pin") == "4711"
+	for runner, endpoint := range map[string]func(*paymentRig) http.Handler{
+		"InTx":       (*paymentRig).inTxEndpoint,
+		"ClaimFirst": func(p *paymentRig) http.Handler { return p.replica(nil).mux },
+	} {
+		t.Run(runner, func(t *testing.T) {
+			p := newPaymentRig(t)
+			var checked atomic.Int32
+			try := behindPIN(p, endpoint(p), func(pin string) bool {
+				checked.Add(1)
+				return pin == "4711"
+			})
+			var payments, guesses sync.WaitGroup
+			for n := range 10 { // more than the pool has connections
+				payments.Go(func() { assert.Less(t, try(fmt.Sprint("payment", n), "4711"), 300) })
+			}
+			payments.Wait()
+			checked.Store(0)
+			for n := range 30 {
+				guesses.Go(func() { assert.Equal(t, http.StatusForbidden, try(fmt.Sprint("guess", n), fmt.Sprint(n))) })
+			}
+			guesses.Wait()
+			assert.Equal(t, http.StatusForbidden, try("too late", "4711"))
+			assert.EqualValues(t, 3, checked.Load())
+			assert.Len(t, p.column("SELECT cents::text FROM payments"), 10)
+		})
 	}
-	transfer := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusCreated) }
-	mux := http.NewServeMux()
-	mux.Handle("POST /transfers", detach(endpoint.Handler(requirePIN(pool, isRight, transfer)), 10*time.Second))
-	try := func(key, pin string) int {
-		ctx, hangUp := context.WithCancel(context.WithValue(t.Context(), callerKey{}, caller{"north", "ann"}))
-		defer hangUp()
-		ctx = context.WithValue(ctx, hangUpKey{}, hangUp)
-		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/transfers", strings.NewReader("pin="+pin))
-		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		r.Header.Set("Idempotency-Key", key)
-		mux.ServeHTTP(refusalWriter{w}, r)
-		return w.Code
-	}
-	require.Equal(t, http.StatusCreated, try("right", "4711"))
-	checked.Store(0)
+}
 
-	for _, round := range []string{"guesses", "their retries"} {
-		var guesses sync.WaitGroup
-		for n := range 30 {
-			guesses.Go(func() { assert.Equal(t, http.StatusForbidden, try(fmt.Sprint("k", n), fmt.Sprint(n)), round) })
-		}
-		guesses.Wait()
+func TestARetryWithANewOneTimeCodePaysOnce(t *testing.T) {
+	statuses := func(p *paymentRig, endpoint http.Handler) []int {
+		unused := map[string]bool{"first": true, "second": true}
+		try := behindPIN(p, endpoint, func(code string) bool {
+			defer delete(unused, code)
+			return unused[code]
+		})
+		return []int{try("k1", "mistyped"), try("k1", "first"), try("k1", "first"), try("k1", "second")}
 	}
-	assert.Equal(t, http.StatusForbidden, try("too late", "4711"))
-	assert.EqualValues(t, 3, checked.Load())
+	t.Run("InTx, whose response is lost", func(t *testing.T) {
+		p := newPaymentRig(t)
+		assert.Equal(t, []int{403, 201, 403, 201}, statuses(p, p.inTxEndpoint()))
+		assert.Equal(t, []string{"500"}, p.column("SELECT cents::text FROM payments"))
+	})
+	t.Run("ClaimFirst, whose charge times out", func(t *testing.T) {
+		p := newPaymentRig(t)
+		r := p.replica(func(context.Context, *paymentReplica, string) error {
+			if p.calls == 1 {
+				return context.DeadlineExceeded
+			}
+			return nil
+		})
+		assert.Equal(t, []int{403, 502, 403, 200}, statuses(p, r.mux))
+		p.requireBooks("paid")
+	})
 }
