@@ -33,6 +33,10 @@ const (
 // payment provider: it claims, calls the work, and completes the claim. If the work
 // fails, it releases the claim, and the work may run again.
 //
+// ClaimFirst begins no transaction. If the work calls [Do] or [Once] with a store's InTx or InSQLTx, that
+// must be its last step. The commit calls [Committed], which marks all the work as done, so a later step
+// that fails never runs again.
+//
 // A process that dies in the middle leaves a claim behind. After its lease the work runs
 // again, although it may have been done. The same is true if the store fails at the end
 // of the work, and for longer than the lease. If that must not happen, set KeepFailed.

@@ -27,7 +27,8 @@ func withoutID(ctx context.Context) context.Context { return context.WithValue(c
 //
 // In the handler of [Inbox], it is made from the consumer's name, the message's id and the queue's name.
 // In the handler of [BatchInbox] it is empty, and a [Guard] doesn't set it either. In those handlers,
-// use the message's id as the idempotency key.
+// use the message's id as the idempotency key. A function that a store's AfterCommit calls after the
+// commit doesn't get the ID either, so read it beforehand.
 //
 // If each tenant has an inbox in its own schema or database, add the tenant to every event's id that you
 // derive from IDFrom. Two tenants' messages with the same id have the same IDFrom, so the next service

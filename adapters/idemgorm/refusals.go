@@ -8,7 +8,7 @@ const (
 	errOverlap sqlrun.Refusal = "idemgorm: two transactions overlap, but both are savepoints on the handler's one connection; " +
 		"don't use it from several goroutines, and nest with tx.Transaction instead of the outer handle"
 	errIsolation sqlrun.Refusal = "idemgorm: a savepoint can't have a stricter isolation level than the handler's transaction; " +
-		"pass that level to InSQLTx"
+		"lock the rows instead, in all code that changes them, or pass that level to InSQLTx if no read relies on an earlier lock"
 	errUndone sqlrun.Refusal = "idemgorm: the rollback of a nested transaction has undone a write or an event from outside of it, " +
 		"and the handler has succeeded; write or enqueue that after the rollback"
 	errBeside sqlrun.Refusal = "idemgorm: an update through the outer handle would ignore the locks of an open nested transaction, " +

@@ -9,10 +9,14 @@ import (
 )
 
 // ContextDB returns a DBTX that calls [DB] with the context of each call. Give it to sqlc's New, or to a repository
-// in place of its pool. In a handler, that code is then subject to the rules of DB, so review it for these too:
+// in place of its pool. Without a transaction, as under an idemstore.ClaimFirst or a guard, each call uses the pool,
+// even inside a transaction that the caller has begun itself.
 //
-//   - A repository's own Commit only ends a savepoint. Move what follows it, such as publishing or clearing a
-//     cache, to the [Outbox] or to [AfterCommit].
+// In a handler's transaction, that code is subject to the rules of DB, so review it for these too:
+//
+//   - A repository's own Commit only ends a savepoint, so whatever follows it, such as unlocking a mutex, happens
+//     before the real commit. The manual lists what to change:
+//     https://github.com/idem-go/idem/blob/main/docs/transaction.md#your-own-commit-no-longer-commits.
 //   - The write of a goroutine that outlives the handler can be refused while the message succeeds. If the
 //     goroutine keeps gin's c, it can join the transaction of the next request.
 //   - A write under an inner idemstore.ClaimFirst or guard is lost if the transaction is retried.

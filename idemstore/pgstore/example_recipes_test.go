@@ -191,22 +191,28 @@ func billAll(ctx context.Context, db pgstore.DBTX, events idemoutbox.Enqueuer, b
 	return events.Enqueue(ctx, billed...)
 }
 
-func debit(ctx context.Context, db DBTX, o Order) error {
+func debit(ctx context.Context, tx pgx.Tx, o Order) error {
 	var balance int
-	if err := db.QueryRow(ctx, `SELECT balance FROM accounts WHERE id = $1 FOR NO KEY UPDATE`, o.Account).Scan(&balance); err != nil {
+	if err := tx.QueryRow(ctx, `SELECT balance FROM accounts WHERE id = $1 FOR NO KEY UPDATE`, o.Account).Scan(&balance); err != nil {
 		return err
 	}
 	if balance < o.Cents {
-		_, err := db.Exec(ctx, `INSERT INTO declined (number) VALUES ($1)`, o.Number)
+		_, err := tx.Exec(ctx, `INSERT INTO declined (number) VALUES ($1)`, o.Number)
 		return err
 	}
-	_, err := db.Exec(ctx, `UPDATE accounts SET balance = $2 WHERE id = $1`, o.Account, balance-o.Cents)
+	_, err := tx.Exec(ctx, `UPDATE accounts SET balance = $2 WHERE id = $1`, o.Account, balance-o.Cents)
 	return err
 }
 
-// DBTX is as sqlc generates it.
-type DBTX interface {
+func debitHandler(pool *pgxpool.Pool) Handler {
+	return func(ctx context.Context, d *Delivery) error {
+		return withTx(ctx, pool, func(tx pgx.Tx) error { return debit(ctx, tx, d.Order) })
+	}
+}
+
+// ContextDB has the interface that sqlc generates.
+var _ interface {
 	Exec(context.Context, string, ...any) (pgconn.CommandTag, error)
 	Query(context.Context, string, ...any) (pgx.Rows, error)
 	QueryRow(context.Context, string, ...any) pgx.Row
-}
+} = pgstore.ContextDB(nil)

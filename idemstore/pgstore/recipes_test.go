@@ -370,12 +370,20 @@ func TestTwoTenantsWithEqualIDsAreBothChargedOnOneAccount(t *testing.T) {
 
 func TestConcurrentDebitsAreAllCounted(t *testing.T) {
 	s := newShop(t)
-	runner, orders := s.InTx(pgx.TxOptions{}), testkit.ByTier(60, 300, 300)
-	handle := func(ctx context.Context, d *Delivery) error { return debit(ctx, pgstore.ContextDB(s.pool), d.Order) }
-	consume(t, &idem.Receiver[*Delivery]{Handle: idemstore.Inbox(runner, "billing", handle), MaxAttempts: 1}, 64, orders, func(n int) Order {
-		return Order{Number: fmt.Sprint(n), Account: fmt.Sprint(n / 30), Cents: 1}
-	})
-	assert.Equal(t, orders, s.number("SELECT sum(1000 - balance) FROM accounts"))
+	runner, handle := s.InTx(pgx.TxOptions{}), debitHandler(s.pool)
+	guard, err := idem.NewGenerational()
+	require.NoError(t, err)
+	const orders = 200
+	for account, receiver := range map[string]*idem.Receiver[*Delivery]{
+		"InTx":       {Handle: idemstore.Inbox(runner, "billing", handle)},
+		"ClaimFirst": {Handle: idemstore.Inbox(&idemstore.ClaimFirst{Store: s.Store}, "billing", handle)},
+		"a guard":    {Handle: handle, Guard: guard},
+	} {
+		before := s.number("INSERT INTO accounts VALUES ($1, 1000) RETURNING balance", account)
+		receiver.MaxAttempts = 1
+		consume(t, receiver, 16, orders, func(n int) Order { return Order{Number: fmt.Sprint(account, n), Account: account, Cents: 1} })
+		assert.Equal(t, before-orders, s.number("SELECT balance FROM accounts WHERE id = $1", account), account)
+	}
 
 	pool, d := s.pool, deliver(Order{Account: "0", Cents: 5})
 	idemtest.TestHandler(t, runner, handle, d, func() (total int) {
@@ -411,7 +419,7 @@ func TestADeclinedOrderStaysDeclinedAfterATopUp(t *testing.T) {
 		if err := events.Enqueue(ctx, idemoutbox.Message{Topic: "received"}); err != nil {
 			return err
 		}
-		return debit(ctx, pgstore.DB(ctx, s.pool), d.Order)
+		return debitHandler(s.pool)(ctx, d)
 	})
 	d := deliver(Order{Number: "1", Account: "0", Cents: 1500})
 	assert.NoError(t, handle(t.Context(), d))

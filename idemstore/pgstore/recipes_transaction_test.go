@@ -41,6 +41,60 @@ func TestATransactionHelperJoinsTheHandlersTransaction(t *testing.T) {
 	assert.Empty(t, s.log.Lines("savepoint"))
 }
 
+// Each case is a row of the table in docs/transaction.md. Its code writes through DB, and then fails.
+func TestWhichTransactionTheCodeIsIn(t *testing.T) {
+	s := newShop(t)
+	inTx, claimFirst := s.InTx(pgx.TxOptions{}), &idemstore.ClaimFirst{Store: s.Store}
+	guard, err := idemstore.NewGuard(s.Store, "guarded")
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, guard.Close(t.Context())) }()
+
+	type facts struct{ inTransaction, undone, hasID bool }
+	var got facts
+	code := func(ctx context.Context, _ *Delivery) error {
+		db := pgstore.DB(ctx, s.pool)
+		got = facts{inTransaction: db != s.pool, hasID: idemstore.IDFrom(ctx) != ""}
+		return cmp.Or(errOf(db.Exec(ctx, insertRefund, 1)), errRefused)
+	}
+	for name, row := range map[string]struct {
+		want   facts
+		handle Handler
+	}{
+		"InTx":       {facts{inTransaction: true, undone: true, hasID: true}, idemstore.Inbox(inTx, "billing", code)},
+		"ClaimFirst": {facts{hasID: true}, idemstore.Inbox(claimFirst, "billing", code)},
+		"ClaimFirst inside InTx": {
+			facts{inTransaction: true, undone: true, hasID: true},
+			idemstore.Inbox(inTx, "billing", idemstore.Inbox(claimFirst, "charge", code)),
+		},
+		"withTx inside ClaimFirst": {facts{hasID: true}, idemstore.Inbox(claimFirst, "billing", func(ctx context.Context, d *Delivery) error {
+			return withTx(ctx, s.pool, func(pgx.Tx) error { return code(ctx, d) })
+		})},
+		"BatchInbox": {facts{inTransaction: true, undone: true}, idemstore.BatchInbox(inTx, "billing", func(ctx context.Context, batch []*Delivery) error {
+			return code(ctx, batch[0])
+		}, idem.BatchOptions{})},
+		"First": {facts{}, func(ctx context.Context, d *Delivery) error {
+			return pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
+				return cmp.Or(errOf(s.First(ctx, tx, "billing", idem.ID(d.ID))), code(ctx, d))
+			})
+		}},
+		"a guard": {facts{}, func(ctx context.Context, d *Delivery) error {
+			return errOf(idem.Do(ctx, guard, idem.ID(d.ID), func(ctx context.Context) error { return code(ctx, d) }))
+		}},
+		"AfterCommit": {facts{}, func(ctx context.Context, d *Delivery) (hookErr error) {
+			_, err := idemstore.Do(ctx, inTx, "billing", idem.ID(d.ID), func(ctx context.Context) error {
+				pgstore.AfterCommit(ctx, func(ctx context.Context) { hookErr = code(ctx, d) })
+				return nil
+			})
+			return cmp.Or(err, hookErr)
+		}},
+	} {
+		before := s.refunded()
+		require.ErrorIs(t, row.handle(t.Context(), deliver(Order{Number: name})), errRefused, name)
+		got.undone = s.refunded() == before
+		assert.Equal(t, row.want, got, name)
+	}
+}
+
 func TestStepsUnderDoEachRunOnce(t *testing.T) {
 	s, errShipping := newShop(t), errors.New("shipping has failed")
 	step := func(name string, cents int, result error) error {

@@ -16,7 +16,7 @@ import (
 
 const (
 	errStricter sqlrun.Refusal = "sqlstore: BeginFunc can't have a stricter isolation level than the handler's transaction; " +
-		"pass that level to InSQLTx"
+		"lock the rows instead, in all code that changes them, or pass that level to InSQLTx if no read relies on an earlier lock"
 	errBeside sqlrun.Refusal = "sqlstore: a call of BeginFunc has run beside another, or has outlasted the handler; " +
 		"goroutines can't share the handler's transaction"
 	errNoSQLTx sqlrun.Refusal = "sqlstore: BeginFunc needs a *sql.Tx, but the function given to InTx has passed another type; " +

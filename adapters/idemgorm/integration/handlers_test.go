@@ -275,7 +275,7 @@ var handlers = []struct {
 			return c.outer().Create(&entry{Msg: c.id, Note: "c", afterCreate: func(*gorm.DB) error { return c.add(tx, "d") }}).Error
 		})
 	}},
-	{name: "a stricter isolation level", refusal: "pass that level to InSQLTx...Serializable", notOn: "SQLite", handle: func(c call) error {
+	{name: "a stricter isolation level", refusal: "lock the rows...pass that level to InSQLTx...Serializable", notOn: "SQLite", handle: func(c call) error {
 		return c.outer().Transaction(func(tx *gorm.DB) error { return c.debit(tx, "a") }, &sql.TxOptions{Isolation: sql.LevelSerializable})
 	}},
 	{name: "an event before a deferred Rollback", refusal: undone, handle: func(c call) error {

@@ -139,7 +139,7 @@ func TestBeginFuncThatIsRefusedUsesAnAttempt(t *testing.T) {
 	err := a.do(a.InSQLTx(nil), func(ctx context.Context) error {
 		return idem.Transient(BeginFunc(ctx, a.db, &sql.TxOptions{Isolation: sql.LevelSerializable}, succeeds))
 	})
-	require.ErrorContains(t, err, "asks for Serializable")
+	require.Regexp(t, "lock the rows.*pass that level.*asks for Serializable", err)
 	assert.False(t, idem.IsTransient(err))
 }
 
