@@ -125,6 +125,8 @@ func (d *Delivery) Requeue(ctx context.Context, cause error) error {
 //
 // errTooEarly is any error of the handler's own, and uses no attempt. Without it the result is nil, which
 // commits the claim of Do, Once or a store's First, so the next delivery would be skipped as a duplicate.
+// A ClaimFirst with KeepFailed keeps its claim after an error too, so there postpone before you call the
+// inbox, Do or Once.
 //
 // Postpone returns an error if MaxDeliver doesn't allow another delivery.
 //
