@@ -3,10 +3,12 @@ package main
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/segmentio/kafka-go"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/idem-go/idem/examples/internal/billing"
 	"github.com/idem-go/idem/examples/internal/kafkatest"
@@ -27,13 +29,36 @@ func TestPublisher(t *testing.T) {
 	})
 }
 
-func TestARecordThatRetentionHasDeletedDoesNotStopTheLoop(t *testing.T) {
-	cluster := kfake.MustCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "orders"))
-	defer cluster.Close()
-	broker := cluster.ListenAddrs()[0]
+func clusterWithOneOrder(t *testing.T) (cluster *kfake.Cluster, broker string) {
+	cluster = kfake.MustCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "orders"))
+	t.Cleanup(cluster.Close)
+	broker = cluster.ListenAddrs()[0]
 	publisher, closePublisher := newPublisher(broker)
 	require.NoError(t, publisher.Publish(t.Context(), []idemoutbox.Message{{Topic: "orders"}})[0])
 	require.NoError(t, closePublisher())
+	return cluster, broker
+}
+
+func TestAFetchWithoutAResponseDoesNotStopTheLoop(t *testing.T) {
+	defer func(timeout time.Duration) { fetchTimeout = timeout }(fetchTimeout)
+	fetchTimeout = testkit.ByTier(time.Second, time.Second, fetchTimeout)
+	cluster, broker := clusterWithOneOrder(t)
+	cluster.ControlKey(kmsg.Fetch.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+		return nil, nil, true // the first fetch gets no response
+	})
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
+	defer cancel()
+	txns, handled := &transactions{broker: broker, committed: make(map[int]map[int64]bool)}, false
+	txns.skipAborted(func(context.Context, billing.Record) bool {
+		handled = true
+		return true
+	})(ctx, billing.Record{Topic: "orders"})
+	require.True(t, handled)
+}
+
+func TestARecordThatRetentionHasDeletedDoesNotStopTheLoop(t *testing.T) {
+	cluster, broker := clusterWithOneOrder(t)
 	require.NoError(t, cluster.DeleteRecords("orders", 0, 1))
 
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)

@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/segmentio/kafka-go"
 	"github.com/segmentio/kafka-go/protocol"
@@ -14,6 +15,9 @@ import (
 
 	"github.com/idem-go/idem/examples/internal/billing"
 )
+
+// fetchTimeout ends a fetch from a broker whose machine has died. kafka-go's transport has no such timeout.
+var fetchTimeout = 30 * time.Second
 
 // transactions tells which messages of one topic are committed records. Even with ReadCommitted,
 // the Reader of kafka-go 0.4.51 returns aborted records and transaction markers, and a Message
@@ -45,6 +49,8 @@ func (t *transactions) isCommitted(ctx context.Context, msg billing.Record) (boo
 	if committed, known := t.committed[msg.Partition][msg.Offset]; known {
 		return committed, nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	defer cancel()
 	const maxBytes = 1 << 20
 	resp, err := kafka.DefaultTransport.RoundTrip(ctx, kafka.TCP(t.broker), &fetch.Request{
 		ReplicaID: -1, SessionEpoch: -1, MaxBytes: maxBytes, IsolationLevel: int8(kafka.ReadCommitted),
