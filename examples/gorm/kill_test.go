@@ -44,36 +44,29 @@ func TestEachOrderIsBilledOnceDespiteKillsAndAnOutage(t *testing.T) {
 		}
 	}
 
-	awaitBills := func(n int64) {
-		testkit.Eventually(t, fmt.Sprint(n, " bills"), func() bool { return countRows(t, orm, "bills") >= n })
-	}
-	start := func() (kill func()) {
-		process := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=5m")
-		process.Env = append(os.Environ(), "IDEM_TEST_SERVE="+proxied+" "+orders+" "+billed)
-		require.NoError(t, process.Start())
-		return func() {
-			require.NoError(t, process.Process.Kill())
-			require.ErrorContains(t, process.Wait(), "killed")
-		}
+	awaitBills := func(p *process, n int64) {
+		p.await(fmt.Sprint(n, " bills"), func() bool { return countRows(t, orm, "bills") >= n })
 	}
 	for n := range kills {
-		before, kill := countRows(t, orm, "bills"), start()
+		before, p := countRows(t, orm, "bills"), startProcess(t, proxied, orders, billed)
 		if n == kills/2 {
-			awaitBills(before + 1)
+			// An outage would end a process that is still starting. Each worker of the killed process
+			// may have a commit on its way, so only a further bill shows that the new one works.
+			awaitBills(p, before+workers+1)
 			proxy.Refuse()
 			time.Sleep(6 * time.Second)
 			proxy.Restore()
 		}
-		awaitBills(before + billsPerKill)
-		kill()
+		awaitBills(p, before+billsPerKill)
+		p.kill()
 	}
 	require.Less(t, countRows(t, orm, "bills"), int64(total), "the kills came too late")
-	kill := start()
-	defer kill()
-	awaitBills(total)
-	testkit.Eventually(t, "the queue and the outbox are empty", func() bool {
+	p := startProcess(t, proxied, orders, billed)
+	awaitBills(p, total)
+	p.await("the queue and the outbox are empty", func() bool {
 		return countMessages(t, ch, orders) == 0 && countRows(t, orm, "idem_outbox") == 0
 	})
+	p.kill()
 
 	var bills []bill
 	require.NoError(t, orm.Find(&bills).Error)
@@ -92,4 +85,39 @@ func TestEachOrderIsBilledOnceDespiteKillsAndAnOutage(t *testing.T) {
 	require.Len(t, billedOrders, total)
 	require.Equal(t, stored, announced)
 	require.Zero(t, countMessages(t, ch, orders+".dead"))
+}
+
+// process is the service, which the test's own program runs until it is killed or the test ends.
+type process struct {
+	t      *testing.T
+	cmd    *exec.Cmd
+	output testkit.Log
+	exited chan error
+}
+
+func startProcess(t *testing.T, args ...string) *process {
+	p := &process{t: t, exited: make(chan error, 1)}
+	p.cmd = exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=5m")
+	p.cmd.Env = append(os.Environ(), "IDEM_TEST_SERVE="+strings.Join(args, " "))
+	p.cmd.Stdout, p.cmd.Stderr = &p.output, &p.output
+	require.NoError(t, p.cmd.Start())
+	go func() { p.exited <- p.cmd.Wait() }()
+	return p
+}
+
+// await waits for a condition, and fails the test at once if the process exits.
+func (p *process) await(what string, holds func() bool) {
+	testkit.Eventually(p.t, what, func() bool {
+		select {
+		case err := <-p.exited:
+			p.t.Fatalf("the process has exited (%v):\n%s", err, &p.output)
+		default:
+		}
+		return holds()
+	})
+}
+
+func (p *process) kill() {
+	_ = p.cmd.Process.Kill() // if the process has exited by itself, the next line says so
+	require.ErrorContains(p.t, <-p.exited, "killed", "its output:\n%s", &p.output)
 }
