@@ -105,6 +105,21 @@ func TestCheckoutChargesOnceThoughItsHandlerFails(t *testing.T) {
 	assert.Equal(t, 1, charges)
 }
 
+func TestCheckoutRejectsAReplayedErrorButOutlastsAnOutage(t *testing.T) {
+	s, errServer := newShop(t), errors.New("the provider has answered 500")
+	outage, replayed := idem.Transient(errServer), idem.WithOutcome(errServer, idem.Reject)
+	responses := map[string][]error{"0": {outage, replayed, nil}, "1": {outage, outage, nil}} // order 0 succeeds once its key is forgotten
+	c := &checkout{pool: s.pool, charge: func(_ context.Context, _ string, o Order) (Charge, error) {
+		err := responses[o.Number][0]
+		responses[o.Number] = responses[o.Number][1:]
+		return Charge{Status: "paid"}, err
+	}}
+	receiver := &idem.Receiver[*Delivery]{Handle: c.inbox(pgtest.Pool(t, s.dsn), pgstore.WithSchema(s.schema)), MaxAttempts: 2}
+	consume(t, receiver, 1, 2, func(n int) Order { return Order{Number: fmt.Sprint(n)} })
+	assert.Equal(t, map[string][]error{"0": {nil}, "1": {}}, responses, "the responses that nobody has asked for")
+	assert.Equal(t, 1, s.number("SELECT count(*) FROM payments"))
+}
+
 func TestAProviderWithoutKeysIsCalledAgainOnlyIfNothingWasSent(t *testing.T) {
 	s := newShop(t)
 	for number, failure := range map[string]error{"refused": errNotSent, "lost": idem.Transient(io.ErrUnexpectedEOF)} {

@@ -21,8 +21,9 @@ const (
 	createPayments = `CREATE TABLE payments (id uuid PRIMARY KEY, owner text NOT NULL, cents bigint NOT NULL,
     status text NOT NULL, tried timestamptz NOT NULL DEFAULT now());`
 
-	listUnsettled = `SELECT id FROM payments WHERE status = 'pending' AND tried < now() - interval '5 minutes';`
-	settlePayment = `UPDATE payments SET status = $2 WHERE id = $1 AND status = 'pending' AND tried < now() - interval '5 minutes';`
+	listUnsettled = `SELECT id FROM payments WHERE status = 'pending';`
+	settlePayment = `UPDATE payments SET status = $2 WHERE id = $1 AND status = 'pending'
+    AND ($2 NOT IN ('declined', 'failed') OR tried < now() - interval '1 day');`
 )
 
 type payments struct {

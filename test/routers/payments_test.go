@@ -128,8 +128,16 @@ func (p *paymentRig) requireBooks(status string) {
 
 func (p *paymentRig) forgetKeys() { p.exec("DELETE FROM idem_claims") }
 
-func (p *paymentRig) passFiveMinutes() {
-	p.exec("UPDATE payments SET tried = tried - interval '5 minutes'")
+func (p *paymentRig) pass(d time.Duration) {
+	p.exec("UPDATE payments SET tried = tried - $1::interval", d)
+}
+
+// runJob runs both statements of the job with the provider's answer, and returns how many rows have changed.
+func (p *paymentRig) runJob(answer string) (changed int64) {
+	for _, id := range p.column(listUnsettled) {
+		changed += p.exec(settlePayment, id, answer)
+	}
+	return changed
 }
 
 func timesOut(context.Context, *paymentReplica, string) error { return context.DeadlineExceeded }
@@ -178,11 +186,7 @@ func TestAPaymentThatFailsAfterItsCharge(t *testing.T) {
 		})
 		t.Run(name+", and no retry", func(t *testing.T) {
 			r := fail(t)
-			require.Empty(t, r.column(listUnsettled))
-			r.passFiveMinutes()
-			unsettled := r.column(listUnsettled)
-			require.Len(t, unsettled, 1)
-			require.EqualValues(t, 1, r.exec(settlePayment, unsettled[0], "paid"))
+			require.EqualValues(t, 1, r.runJob("paid"))
 			r.requireBooks("paid")
 			require.Empty(t, r.column(listUnsettled))
 
@@ -250,12 +254,42 @@ func TestAPaymentsRowOutlastsItsKey(t *testing.T) {
 	require.Equal(t, 1, r.calls)
 }
 
+func TestTheJobWaitsADayForAPaymentsLateCharge(t *testing.T) {
+	for _, refusal := range []string{"failed", "declined"} {
+		t.Run(refusal, func(t *testing.T) {
+			r := newPaymentRig(t).replica(timesOut)
+			require.Equal(t, http.StatusBadGateway, r.pay("cents=500").Code)
+			r.pass(23 * time.Hour)
+			require.Zero(t, r.runJob(refusal), "the client would take a new key")
+			require.EqualValues(t, 1, r.runJob("paid"), "only a changed row is shipped")
+			r.requireStatus("cents=500", "paid")
+			r.requireBooks("paid")
+		})
+	}
+}
+
+// The provider has charged, but replays an error until it forgets the key.
+func TestTheJobSettlesAPaymentWhoseClientKeepsRetrying(t *testing.T) {
+	for _, status := range []string{"paid", "processing"} {
+		t.Run(status, func(t *testing.T) {
+			r := newPaymentRig(t).replica(timesOut)
+			for range 3 {
+				r.pass(4 * time.Minute)
+				require.Equal(t, http.StatusBadGateway, r.pay("cents=500").Code)
+			}
+			r.runJob(status)
+			r.requireStatus("cents=500", status)
+			require.Equal(t, 3, r.calls, "a further call could charge again")
+		})
+	}
+}
+
 // The job has asked the provider just before the retry's charge.
 func TestTheJobDoesNotFailAPaymentThatARetryCharges(t *testing.T) {
 	p := newPaymentRig(t)
 	require.Equal(t, http.StatusBadGateway, p.replica(timesOut).pay("cents=500").Code)
 	clear(p.charges) // the first call never arrived
-	p.passFiveMinutes()
+	p.pass(24 * time.Hour)
 	p.replica(func(_ context.Context, _ *paymentReplica, key string) error {
 		assert.Zero(t, p.exec(settlePayment, key, "failed"))
 		return nil
@@ -267,8 +301,8 @@ func TestAPaymentThatTheJobHasFailedIsNotCharged(t *testing.T) {
 	p := newPaymentRig(t)
 	require.Equal(t, http.StatusBadGateway, p.replica(timesOut).pay("cents=500").Code)
 	clear(p.charges) // the first call never arrived
-	p.passFiveMinutes()
-	p.exec(settlePayment, p.column(listUnsettled)[0], "failed")
+	p.pass(24 * time.Hour)
+	p.runJob("failed")
 	p.replica(nil).requireStatus("cents=500", "failed")
 	require.Empty(t, p.charges)
 }
@@ -280,7 +314,7 @@ func TestNeitherAPaymentsHandlerNorTheJobOverwritesAWebhooksStatus(t *testing.T)
 		return nil
 	}).requireStatus("cents=500", "paid")
 	p.requireBooks("refunded")
-	p.passFiveMinutes()
+	p.pass(24 * time.Hour)
 	p.exec(settlePayment, p.column("SELECT id FROM payments")[0], "paid")
 	p.requireBooks("refunded")
 }
