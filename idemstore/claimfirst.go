@@ -49,6 +49,10 @@ const (
 // from an endpoint. After an outage, it takes two retries to see a refusal, which is ten seconds if they time
 // out. The claim's lease can end meanwhile.
 //
+// Keep results small. If one takes over five seconds both to write and to read, as 1 MB does at 100 KB/s,
+// the store seems to be down. The retries then go on for as long as the result is to be kept, and other
+// claims' leases can end meanwhile.
+//
 // Don't copy a ClaimFirst, and don't change its fields after the first Run. Call
 // [ClaimFirst.Close] before the program ends.
 //

@@ -104,6 +104,12 @@ func fill(page, name, card string) *http.Request {
 	return req
 }
 
+func TestAGuestsScopeDoesNotRevealTheCookie(t *testing.T) {
+	req := httptest.NewRequest(http.MethodGet, "/", nil)
+	req.AddCookie(&http.Cookie{Name: "customer", Value: "secret"})
+	require.Regexp(t, "^guest:[0-9a-f]{64}$", customer(req))
+}
+
 func TestAFormPaysOnce(t *testing.T) {
 	r := newRig(t)
 	form := r.newCart()

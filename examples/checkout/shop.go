@@ -84,8 +84,8 @@ func (s *shop) routes() http.Handler {
 	return csrf.Handler(mux)
 }
 
-// customer names a guest by the hash of a session cookie, since a scope may be logged. For a customer who
-// has logged in, return the user's id.
+// customer names a guest by the hash of a session cookie, since a scope may be logged. If the guest logs in,
+// keep this scope until the payment is done, since a retry under another scope counts as a new request.
 func customer(r *http.Request) string {
 	cookie, err := r.Cookie("customer")
 	if err != nil || cookie.Value == "" {

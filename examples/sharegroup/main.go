@@ -7,7 +7,9 @@
 // share.auto.offset.reset to earliest, and its share.isolation.level to read_committed.
 //
 // At a record's third delivery it writes a copy to the topic's end, and accepts the original. A member that is
-// killed three times before the copy is written still loses the record.
+// killed three times before the copy is written still loses the record. Kafka also drops a record if the
+// responses to five fetches are lost, and neither the lag nor the log shows that. Kafka's own dead-letter topic
+// doesn't help, since it drops the headers with the id. For payments, use a consumer group.
 package main
 
 import (

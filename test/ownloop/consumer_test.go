@@ -29,6 +29,7 @@ type orderConsumer struct {
 }
 
 // consume returns when ctx has ended or the channel has closed, and the workers have finished.
+// So give each call inside charge a timeout, or one that hangs prevents a reconnect.
 func (c *orderConsumer) consume(ctx context.Context, ch *amqp.Channel, queue string) error {
 	const workers = 8
 	if err := ch.Qos(workers, 0, false); err != nil {
