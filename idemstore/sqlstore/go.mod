@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20261231162243-3cefa4bb36c9
+require github.com/idem-go/idem v0.0.0-20261231212336-eed817ead97c
