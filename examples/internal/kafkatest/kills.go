@@ -49,7 +49,7 @@ func TestKills(t *testing.T, serve Serve) {
 			proxy.Restore()
 			progress(1)
 		}
-		require.Error(t, kill())
+		require.ErrorContains(t, kill(), "killed", "the process has exited by itself")
 		w.expireSessions()
 	}
 	t.Logf("%d orders were billed before the last kill", w.owed())
