@@ -84,7 +84,7 @@ func newMySQL(t *testing.T) *database {
 }
 
 func newSQLite(t *testing.T) *database {
-	file := filepath.Join(t.TempDir(), "shop #1?.db")
+	file := filepath.Join(testkit.SQLiteDir(t), "shop #1?.db")
 	db, err := openSQLite(file, true)
 	require.NoError(t, err)
 	d := newDatabase(t, "sqlite", "sqlite:"+file, "", db)

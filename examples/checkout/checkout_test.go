@@ -32,7 +32,7 @@ type rig struct {
 func newRig(t *testing.T) *rig {
 	r := &rig{t: t}
 	var err error
-	r.shop, err = openShop(t.Context(), filepath.Join(t.TempDir(), "shop.db"), func(ctx context.Context, key, card string, cents int) error {
+	r.shop, err = openShop(t.Context(), filepath.Join(testkit.SQLiteDir(t), "shop.db"), func(ctx context.Context, key, card string, cents int) error {
 		hold := r.hold.Swap(nil)
 		r.calls.Add(1)
 		if hold != nil {

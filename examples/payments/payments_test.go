@@ -50,7 +50,7 @@ func TestDemo(t *testing.T) {
 // start runs the program and returns its address when it listens, or what it says instead.
 func start(t *testing.T, args ...string) (cmd *exec.Cmd, addr string, err error) {
 	cmd = exec.Command(os.Args[0], append([]string{"-addr", "127.0.0.1:0"}, args...)...)
-	cmd.Dir = t.TempDir()
+	cmd.Dir = testkit.SQLiteDir(t)
 	cmd.Env = append(os.Environ(), asProgram+"=1")
 	stderr, err := cmd.StderrPipe()
 	if err != nil {
@@ -112,7 +112,7 @@ func TestSIGTERMDoesNotWaitForever(t *testing.T) {
 }
 
 func TestAPaymentOutlastsItsClient(t *testing.T) {
-	s, err := open(t.Context(), filepath.Join(t.TempDir(), "payments.db"), true)
+	s, err := open(t.Context(), filepath.Join(testkit.SQLiteDir(t), "payments.db"), true)
 	require.NoError(t, err)
 	defer s.closeStore()
 	ctx, hangUp := context.WithCancel(t.Context())

@@ -26,7 +26,7 @@ import (
 // TestKill ends the service with kill -9 while clients pay, and starts it again on the same
 // file. Each payment must be there once.
 func TestKill(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "payments.db")
+	file := filepath.Join(testkit.SQLiteDir(t), "payments.db")
 	addr := "127.0.0.1:" + testkit.FreePort(t) // that nobody takes between two processes
 	cmd, _, err := start(t, "-db", file, "-addr", addr)
 	require.NoError(t, err)

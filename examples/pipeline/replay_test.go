@@ -14,7 +14,7 @@ import (
 
 func TestAReplayAfterLostCommitsBooksNothingTwice(t *testing.T) {
 	const orders = 10
-	dir := t.TempDir()
+	dir := testkit.SQLiteDir(t)
 	deliverOrders(t, dir, orders)
 
 	db, err := openDatabase(t.Context(), dir, "billing")

@@ -126,7 +126,7 @@ func openMySQL(t *testing.T) database {
 }
 
 func openSQLite(t *testing.T) database {
-	db := openDB(t, "sqlite", filepath.Join(t.TempDir(), "db")+"?_busy_timeout=10000&_journal_mode=wal&_pragma=synchronous(off)")
+	db := openDB(t, "sqlite", filepath.Join(testkit.SQLiteDir(t), "db")+"?_busy_timeout=10000&_journal_mode=wal&_pragma=synchronous(off)")
 	return openSQLStore(t, db, sqlstore.SQLite, sqliteLiteral)
 }
 

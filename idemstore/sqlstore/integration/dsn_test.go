@@ -47,7 +47,7 @@ func readmeDSN(t *testing.T, dialect Dialect) string {
 		_, dsn := testkit.MySQLDatabase(t)
 		return withPrintedParams(t, dsn, "../README.md", "app@tcp(db:3306)/shop")
 	}
-	return withPrintedParams(t, "file:"+filepath.Join(t.TempDir(), "shop.db"), "../README.md", "file:shop.db")
+	return withPrintedParams(t, "file:"+filepath.Join(testkit.SQLiteDir(t), "shop.db"), "../README.md", "file:shop.db")
 }
 
 func openWithDriver(t *testing.T, driver, dsn string) *sql.DB {

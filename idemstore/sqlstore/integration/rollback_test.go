@@ -28,7 +28,7 @@ func (d database) openLikeGalera(t *testing.T) *sql.DB {
 		_, dsn := testkit.MySQLDatabase(t)
 		return testkit.OpenLikeGalera(t, mysql.MySQLDriver{}, dsn)
 	}
-	return testkit.OpenLikeGalera(t, new(sqlite.Driver), "file:"+filepath.Join(t.TempDir(), "test.db")+"?_busy_timeout=30000&_pragma=synchronous(off)")
+	return testkit.OpenLikeGalera(t, new(sqlite.Driver), "file:"+filepath.Join(testkit.SQLiteDir(t), "test.db")+"?_busy_timeout=30000&_pragma=synchronous(off)")
 }
 
 // TestRollbackAtEachStatement wants no success without the work, no attempt used, and a retry that runs at once.

@@ -45,7 +45,7 @@ func TestStatements(t *testing.T) {
 		checkStatements(t, "mysql.sql", MySQL, recordingConnector{mysql.MySQLDriver{}, config.FormatDSN()})
 	})
 	t.Run("SQLite", func(t *testing.T) {
-		checkStatements(t, "sqlite.sql", SQLite, recordingConnector{&sqlite.Driver{}, filepath.Join(t.TempDir(), "test.db")})
+		checkStatements(t, "sqlite.sql", SQLite, recordingConnector{&sqlite.Driver{}, filepath.Join(testkit.SQLiteDir(t), "test.db")})
 	})
 }
 
