@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261231212336-eed817ead97c
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261231211449-6aac5399640d
+	github.com/idem-go/idem v0.0.0-20261231233505-a8e022363005
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261231212408-10c663258a28
 	gorm.io/gorm v1.31.2
 )
 

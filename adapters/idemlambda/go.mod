@@ -4,7 +4,7 @@ go 1.26
 
 require (
 	github.com/aws/aws-lambda-go v1.55.1
-	github.com/idem-go/idem v0.0.0-20261231212336-eed817ead97c
+	github.com/idem-go/idem v0.0.0-20261231233505-a8e022363005
 	github.com/stretchr/testify v1.12.1
 )
 

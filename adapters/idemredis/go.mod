@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemredis
 go 1.26.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261231212336-eed817ead97c
+	github.com/idem-go/idem v0.0.0-20261231233505-a8e022363005
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/stretchr/testify v1.12.1
 )

@@ -9,14 +9,14 @@ require (
 	github.com/aws/aws-sdk-go-v2/config v1.33.16
 	github.com/aws/aws-sdk-go-v2/service/sqs v1.53.0
 	github.com/go-sql-driver/mysql v1.11.0
-	github.com/idem-go/idem v0.0.0-20261231212336-eed817ead97c
-	github.com/idem-go/idem/adapters/idemamqp v0.0.0-20261231162336-2c966d34980e
-	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261231162336-2c966d34980e
-	github.com/idem-go/idem/adapters/idemnats v0.0.0-20261231212203-8a98978c0b92
-	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261231162336-2c966d34980e
-	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261231212203-8a98978c0b92
-	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261231162336-2c966d34980e
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261231211449-6aac5399640d
+	github.com/idem-go/idem v0.0.0-20261231233505-a8e022363005
+	github.com/idem-go/idem/adapters/idemamqp v0.0.0-20261231212408-10c663258a28
+	github.com/idem-go/idem/adapters/idemkafka v0.0.0-20261231212408-10c663258a28
+	github.com/idem-go/idem/adapters/idemnats v0.0.0-20261231212408-10c663258a28
+	github.com/idem-go/idem/adapters/idemredis v0.0.0-20261231212408-10c663258a28
+	github.com/idem-go/idem/adapters/idemsqs v0.0.0-20261231212408-10c663258a28
+	github.com/idem-go/idem/idemstore/redisstore v0.0.0-20261231212408-10c663258a28
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261231212408-10c663258a28
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/mattn/go-isatty v0.0.24
 	github.com/nats-io/nats.go v1.55.0
