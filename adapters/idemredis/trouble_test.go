@@ -249,6 +249,41 @@ func TestAnExtensionThatASilentServerMissesIsLogged(t *testing.T) {
 	testkit.Eventually(s, "it recovers", func() bool { return r.Status().Consuming })
 }
 
+// withoutReadTimeout returns the same stream behind a proxy, on a client that only a context's deadline limits.
+func (s *scene) withoutReadTimeout() (*testproxy.Proxy, *scene) {
+	proxy, url := testproxy.ForURL(s, testkit.Redis.URL())
+	opts := parseURL(s, url)
+	opts.ReadTimeout, opts.ContextTimeoutEnabled = -1, true
+	rdb := redis.NewClient(opts)
+	s.Cleanup(func() { rdb.Close() })
+	return proxy, &scene{s.TB, rdb, s.stream}
+}
+
+func TestADeadConnectionIsLeftWithoutAReadTimeout(t *testing.T) {
+	testkit.Long(t) // each case waits for a real timeout
+	t.Parallel()
+	for call, word := range map[string]string{"claim": claimScript.Hash(), "read": "xreadgroup", "ack": updateScript.Hash()} {
+		t.Run(call, func(t *testing.T) {
+			t.Parallel()
+			s := newScene(t)
+			proxy, remote := s.withoutReadTimeout()
+			src := remote.source(long)
+			silenced := proxy.FailWhen(func(request []byte) bool { return strings.Contains(string(request), word) }, testproxy.SilenceRequest)
+			s.publish("a")
+			src.retry.Succeeded(t.Context()) // a failure of the first fetch would end Run
+			if call == "read" {
+				src.tick = noBlock // as at the start, since the client limits a blocking read by itself
+			}
+			s.consume(newReceiver(t, func(ctx context.Context, d *Delivery) error { return d.Ack(ctx) }), src)
+			testkit.Receive(t, "the connection goes silent", silenced)
+			testkit.Eventually(s, "the entry is acked", func() bool {
+				group := s.rdb.XInfoGroups(t.Context(), s.stream).Val()[0]
+				return group.LastDeliveredID != "0-0" && group.Pending == 0
+			})
+		})
+	}
+}
+
 func TestADeletedGroupIsReportedAtABoundedRate(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
