@@ -136,6 +136,7 @@ type Payment struct{ ID, Account string }
 
 var (
 	errProviderDown = errors.New("the provider is down")
+	errRateLimited  = errors.New("the provider has answered 429")
 	errMalformed    = errors.New("the order is malformed")
 )
 
@@ -171,7 +172,7 @@ func ExampleReceiver() {
 		Group:       func(d *Delivery) string { return d.Msg().Account },
 		Handle: func(ctx context.Context, d *Delivery) error {
 			switch err := charge(ctx, d.Msg()); {
-			case errors.Is(err, errProviderDown):
+			case errors.Is(err, errProviderDown), errors.Is(err, errRateLimited):
 				return idem.Transient(err) // uses up no attempt
 			case errors.Is(err, errMalformed):
 				return idem.WithOutcome(err, idem.Reject) // another attempt can't help

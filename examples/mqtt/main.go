@@ -77,8 +77,8 @@ func consume(ctx context.Context, broker string, charge func(ctx context.Context
 }
 
 // charge calls the payment provider, which charges once for each idempotency key. Return an
-// idem.Transient error while the provider is down, so that good orders use up no attempts. Record a
-// declined card, and return nil: as a dead letter, that order could be charged by a later redrive.
+// idem.Transient error while the provider is down or answers 429, so that good orders use up no attempts.
+// Record a declined card, and return nil: as a dead letter, that order could be charged by a later redrive.
 func charge(_ context.Context, order, key string) error {
 	log.Printf("charged for %q, with the key %q", order, key)
 	return nil

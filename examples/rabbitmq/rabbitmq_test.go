@@ -82,9 +82,11 @@ func TestThreeReplicasChargeForEachOrderOnce(t *testing.T) {
 	require.Zero(t, count(t, ch, queue+".dead"))
 }
 
-func TestAnOutageOfTheProviderUsesNoAttempts(t *testing.T) {
-	down := func(context.Context, string, string) error { return errProviderDown }
-	require.True(t, idem.IsTransient(handle(t.Context(), &amqp.Delivery{MessageId: "order-1-paid"}, down)))
+func TestAProvidersOutageOrQuotaUsesNoAttempts(t *testing.T) {
+	for _, refusal := range []error{errProviderDown, errRateLimited} {
+		refuse := func(context.Context, string, string) error { return refusal }
+		require.True(t, idem.IsTransient(handle(t.Context(), &amqp.Delivery{MessageId: "order-1-paid"}, refuse)), refusal)
+	}
 }
 
 func TestADeclinedOrderIsNoDeadLetter(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -142,6 +143,39 @@ func TestAProviderWithoutKeysIsCalledAgainOnlyIfNothingWasSent(t *testing.T) {
 		}
 	}
 	assert.Equal(t, 1, s.number("SELECT count(*) FROM payments WHERE status = 'paid'"))
+}
+
+// The provider refuses all calls at first, and then seven of eight: more often than MaxAttempts allows.
+func TestABacklogOutlastsAProvidersQuota(t *testing.T) {
+	orders := testkit.ByTier(60, 60, 1000)
+	for name, recipe := range map[string]struct {
+		inbox           func(*checkout, *pgxpool.Pool, ...pgstore.Option) Handler
+		tooManyRequests error // what providers.md tells charge to return for a 429
+	}{
+		"with keys":  {(*checkout).inbox, idem.Transient(errors.New("the provider has answered 429"))},
+		"KeepFailed": {(*checkout).inboxWithoutKeys, errNotSent},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop(t)
+			var calls, charges atomic.Int64
+			c := &checkout{pool: s.pool, charge: func(context.Context, string, Order) (Charge, error) {
+				if n := int(calls.Add(1)); n%8 != 0 || n < 11*orders {
+					return Charge{}, recipe.tooManyRequests
+				}
+				charges.Add(1)
+				return Charge{Status: "paid"}, nil
+			}}
+			receiver := &idem.Receiver[*Delivery]{
+				Handle:      recipe.inbox(c, pgtest.Pool(t, s.dsn), pgstore.WithSchema(s.schema)),
+				MaxAttempts: 10,
+				Backoff:     func(int) time.Duration { return time.Millisecond },
+				Logger:      s.log.Logger(),
+			}
+			consume(t, receiver, 16, orders, func(n int) Order { return Order{Number: fmt.Sprint(n)} })
+			assert.Equal(t, orders, s.number("SELECT count(*) FROM payments WHERE status = 'paid'"))
+			assert.EqualValues(t, orders, charges.Load())
+		})
+	}
 }
 
 // repeatsDeletes sends each deletion twice, as pgstore does if the first response is lost.
