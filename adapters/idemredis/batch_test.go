@@ -13,7 +13,7 @@ func TestOneCallReadsOrClaimsManyEntries(t *testing.T) {
 	s.publish(adaptertest.IDs(10)...)
 	for deliveries := range int64(3) { // a read, and two claims
 		src := s.source(long)
-		require.NoError(t, src.fetch(t.Context(), 8))
+		require.NoError(t, src.fetch(t.Context(), 8, maxCall))
 		require.Equal(t, 8, src.fetched.Len())
 		require.Len(t, s.pending(), 8)
 		require.Equal(t, deliveries+1, s.pending()[7].RetryCount)
@@ -25,7 +25,7 @@ func TestEachUpdateOfABatchHasItsOwnResult(t *testing.T) {
 	s := newScene(t)
 	s.publish(adaptertest.IDs(5)...)
 	src := s.source(long)
-	require.NoError(t, src.fetch(t.Context(), 5))
+	require.NoError(t, src.fetch(t.Context(), 5, maxCall))
 	var updates []update
 	for _, d := range src.fetched.Drain() {
 		updates = append(updates, update{entry: d.msg.ID, count: d.count, ack: len(updates) < 2})

@@ -24,7 +24,14 @@ import (
 // would stay in Redis forever.
 const consumer = "idem"
 
-const callTimeout = 10 * time.Second
+const (
+	callTimeout    = 10 * time.Second
+	defaultMinIdle = 30 * time.Second
+
+	// maxCall limits a fetch or an update, which would wait for a dead connection forever if the
+	// client has no ReadTimeout. A later response is useless, since its entries count as lost by then.
+	maxCall = defaultMinIdle
+)
 
 // source reads the entries of a stream for Receiver.Consume.
 //
@@ -59,7 +66,7 @@ func newSource(client redis.UniversalClient, stream, group string, opts []Option
 	s := &source{
 		writer: writer{client: client}, stream: stream, group: group,
 		id:      defaultID,
-		minIdle: 30 * time.Second,
+		minIdle: defaultMinIdle,
 		tick:    time.Second,
 	}
 	for _, opt := range opts {
@@ -100,12 +107,19 @@ func (s *source) open(stopCtx context.Context, link adapter.Link, workers int) {
 func (s *source) next(ctx context.Context) (*Delivery, error) {
 	s.reading.Store(true)
 	defer s.reading.Store(false)
+	var err error // of the latest fetch
 	for ctx.Err() == nil {
 		if d, ok := s.fetched.Pop(); ok {
 			return d, nil
 		}
 		runtime.Gosched() // quick handlers finish first, so that their workers count as idle
-		err := s.fetch(ctx, min(s.pacer.FetchSize(idem.CapacityFrom(ctx)), s.maxFetch))
+		count, timeout := min(s.pacer.FetchSize(idem.CapacityFrom(ctx)), s.maxFetch), maxCall
+		if err != nil {
+			// The pool's other connections may be dead too, so give up sooner on each. A whole batch
+			// might never cross a slow link in that time.
+			count, timeout = 1, s.tick+callTimeout
+		}
+		err = s.fetch(ctx, count, timeout)
 		if err == nil {
 			s.retry.Succeeded(ctx)
 			continue

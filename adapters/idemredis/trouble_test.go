@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/idem-go/idem/idemoutbox"
@@ -259,29 +261,59 @@ func (s *scene) withoutReadTimeout() (*testproxy.Proxy, *scene) {
 	return proxy, &scene{s.TB, rdb, s.stream}
 }
 
-func TestADeadConnectionIsLeftWithoutAReadTimeout(t *testing.T) {
-	testkit.Long(t) // each case waits for a real timeout
+func TestAFetchLeavesADeadConnectionWithoutAReadTimeout(t *testing.T) {
+	testkit.Long(t) // it waits for a real timeout
 	t.Parallel()
-	for call, word := range map[string]string{"claim": claimScript.Hash(), "read": "xreadgroup", "ack": updateScript.Hash()} {
-		t.Run(call, func(t *testing.T) {
-			t.Parallel()
-			s := newScene(t)
-			proxy, remote := s.withoutReadTimeout()
-			src := remote.source(long)
-			silenced := proxy.FailWhen(func(request []byte) bool { return strings.Contains(string(request), word) }, testproxy.SilenceRequest)
-			s.publish("a")
-			src.retry.Succeeded(t.Context()) // a failure of the first fetch would end Run
-			if call == "read" {
-				src.tick = noBlock // as at the start, since the client limits a blocking read by itself
+	s := newScene(t)
+	proxy, remote := s.withoutReadTimeout()
+	src := remote.source(long)
+	s.publish("a")
+	require.NoError(t, s.next(src, "a").Ack(t.Context()))
+
+	s.publish("b", "c")
+	src.claimAt = time.Time{}
+	proxy.FailAt(1, testproxy.SilenceRequest) // the search for idle entries
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
+	defer cancel()
+	require.NoError(t, newReceiver(t, func(context.Context, *Delivery) error { return nil }).Consume(ctx, 4,
+		func(ctx context.Context) (*Delivery, error) {
+			_, err := src.next(ctx)
+			assert.NoError(t, err)
+			return nil, io.EOF
+		}))
+	require.Len(t, s.pending(), 1, "after a failure, a fetch takes one entry")
+}
+
+func TestAnAckLeavesADeadConnectionWithoutAReadTimeout(t *testing.T) {
+	testkit.Long(t) // it waits for a real timeout
+	t.Parallel()
+	s := newScene(t)
+	proxy, remote := s.withoutReadTimeout()
+	s.publish("a")
+	d := s.next(remote.source(long), "a")
+	proxy.FailAt(1, testproxy.SilenceRequest)
+	acked := make(chan error, 1)
+	go func() { acked <- d.Ack(t.Context()) }()
+	require.NoError(t, testkit.Receive(t, "the ack", acked))
+	require.Empty(t, s.pending())
+}
+
+func TestAFetchMayTakeLongerThanACallOnASlowLink(t *testing.T) {
+	testkit.Long(t)
+	t.Parallel()
+	s := newScene(t)
+	proxy, remote := s.withoutReadTimeout()
+	proxy.SetFilters(func() (requests, responses testproxy.Filter) {
+		slow := func(data []byte) ([]byte, bool) {
+			if strings.Contains(string(data), "amount") {
+				time.Sleep(callTimeout + 2*time.Second) // the entries' transfer
 			}
-			s.consume(newReceiver(t, func(ctx context.Context, d *Delivery) error { return d.Ack(ctx) }), src)
-			testkit.Receive(t, "the connection goes silent", silenced)
-			testkit.Eventually(s, "the entry is acked", func() bool {
-				group := s.rdb.XInfoGroups(t.Context(), s.stream).Val()[0]
-				return group.LastDeliveredID != "0-0" && group.Pending == 0
-			})
-		})
-	}
+			return data, false
+		}
+		return func(data []byte) ([]byte, bool) { return data, false }, slow
+	})
+	s.publish("a")
+	s.next(remote.source(long), "a")
 }
 
 func TestADeletedGroupIsReportedAtABoundedRate(t *testing.T) {

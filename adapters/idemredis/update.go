@@ -77,8 +77,7 @@ func (s *source) sendUpdates(ctx context.Context, updates []update) ([]batch.Res
 			args = append(args, u.entry, u.count, u.idle.Milliseconds())
 		}
 	}
-	// A caller may have no deadline, or one that leaves no time to repeat the call on another connection.
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, maxCall) // a handler's own Ack may have no deadline
 	defer cancel()
 	words, err := updateScript.Run(ctx, s.client, []string{s.stream}, args...).StringSlice()
 	if err != nil {
