@@ -50,7 +50,7 @@ func TestABackoffThatOverflowsKeepsItsCap(t *testing.T) {
 	}
 }
 
-func TestABackoffCanAskForNoWaitOrForNoRetry(t *testing.T) {
+func TestABackoffCanAskForNoWaitOrTheLongest(t *testing.T) {
 	for delay, wantRuns := range map[time.Duration]int{0: 101, -time.Hour: 101, math.MinInt64: 101, math.MaxInt64: 40} {
 		simulate(t, delay.String(), func(t *testing.T) {
 			s := newScene(t, failures(100)...)
