@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261231233505-a8e022363005
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20261231212408-10c663258a28
+	github.com/idem-go/idem v0.0.0-20270101043739-b6e8daa45cb6
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270101042118-7cf708ff093b
 	gorm.io/gorm v1.31.2
 )
 

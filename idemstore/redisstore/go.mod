@@ -3,7 +3,7 @@ module github.com/idem-go/idem/idemstore/redisstore
 go 1.26.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20261231233505-a8e022363005
+	github.com/idem-go/idem v0.0.0-20270101043739-b6e8daa45cb6
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/stretchr/testify v1.12.1
 )
