@@ -306,12 +306,30 @@ func TestAFetchMayTakeLongerThanACallOnASlowLink(t *testing.T) {
 	proxy.SetFilters(func() (requests, responses testproxy.Filter) {
 		slow := func(data []byte) ([]byte, bool) {
 			if strings.Contains(string(data), "amount") {
-				time.Sleep(callTimeout + 2*time.Second) // the entries' transfer
+				time.Sleep(callTimeout + 2*time.Second) // stands for the transfer of large entries
 			}
 			return data, false
 		}
 		return func(data []byte) ([]byte, bool) { return data, false }, slow
 	})
+	src := remote.source(long)
+	s.add("order", "a") // without an amount it is quick, and later fetches have a deadline
+	require.NoError(t, s.next(src, "a").Ack(t.Context()))
+
+	s.publish("b")
+	require.NoError(t, s.next(s.source(long), "b").Requeue(t.Context(), nil))
+	src.claimAt = time.Time{} // the entry is claimed, since the client itself limits a blocking read
+	s.next(src, "b")
+	require.Equal(t, 1, proxy.Connections(), "no fetch has given up")
+}
+
+func TestTheFirstFetchWaitsForAsLongAsTheClientDoes(t *testing.T) {
+	testkit.Long(t)
+	t.Parallel()
+	s := newScene(t)
+	proxy, remote := s.withoutReadTimeout()
+	proxy.Freeze()
+	defer time.AfterFunc(maxCall+time.Second, proxy.Restore).Stop()
 	s.publish("a")
 	s.next(remote.source(long), "a")
 }

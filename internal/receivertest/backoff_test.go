@@ -38,7 +38,7 @@ func TestABackoffThatOverflowsKeepsItsCap(t *testing.T) {
 						return nil
 					}
 					b.consume(t, 1)
-					time.Sleep(outage + limit + time.Duration(jitter*float64(limit)))
+					time.Sleep(outage + limit + time.Duration(jitter*float64(limit))) // in simulated time
 
 					require.Equal(t, id, b.acked.String())
 					assert.Equal(t, outage == time.Hour && id == "1", len(deliveries) > 1, "redelivered")
