@@ -4,7 +4,7 @@ go 1.24.0
 
 require (
 	github.com/idem-go/idem v0.0.0-20270101043739-b6e8daa45cb6
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270101042118-7cf708ff093b
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270101043937-1faca0815979
 	gorm.io/gorm v1.31.2
 )
 
