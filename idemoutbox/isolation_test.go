@@ -107,6 +107,18 @@ func TestAMessageThatFailsItsWholeBatchIsSingledOut(t *testing.T) {
 	}
 }
 
+func TestOccasionalSlowSuccessesDoNotPutOffTheTurnOfFullBatches(t *testing.T) {
+	var limit retryLimit
+	r := &relayRun{Relay: Relay{Timeout: defaultTimeout, BatchSize: maxBatchSize}}
+	timeout := &batch{relay: r, start: time.Now().Add(-defaultTimeout), records: make([]Record, 10), moreDue: true}
+	for range smallTurn {
+		limit.update(&batch{relay: r, start: time.Now().Add(-defaultTimeout / 4), published: []int64{1, 2}})
+		limit.update(timeout)
+		limit.update(timeout)
+	}
+	require.Zero(t, limit.get())
+}
+
 func TestARelayThatCannotPublishLetsAStandbyTry(t *testing.T) {
 	simulate(t, func(t *testing.T, h *harness) {
 		h.enqueue("a1", "a2")
