@@ -323,6 +323,47 @@ func TestAFetchMayTakeLongerThanACallOnASlowLink(t *testing.T) {
 	require.Equal(t, 1, proxy.Connections(), "no fetch has given up")
 }
 
+// aroundCall is a hook for single commands.
+type aroundCall func(ctx context.Context, cmd redis.Cmder, call redis.ProcessHook) error
+
+func (aroundCall) DialHook(next redis.DialHook) redis.DialHook { return next }
+
+func (aroundCall) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+	return next
+}
+
+func (around aroundCall) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
+	return func(ctx context.Context, cmd redis.Cmder) error { return around(ctx, cmd, next) }
+}
+
+// The hook stands for a large entry, or a crowded pool, without waiting as long.
+func TestCallsThatAlwaysNeedLongerResumeAfterAFailure(t *testing.T) {
+	s := newScene(t)
+	src := s.source(long)
+	s.publish("a")
+	s.next(src, "a")
+	s.publish("b")
+
+	var hadTime []bool
+	var deadlines []time.Time
+	rdb := connect(t)
+	rdb.AddHook(aroundCall(func(ctx context.Context, cmd redis.Cmder, call redis.ProcessHook) error {
+		if cmd.Name() != "evalsha" && cmd.Name() != "xreadgroup" {
+			return call(ctx, cmd)
+		}
+		deadline, _ := ctx.Deadline()
+		hasTime := time.Until(deadline) > 13*time.Second
+		if hadTime, deadlines = append(hadTime, hasTime), append(deadlines, deadline); len(hadTime) == 1 || !hasTime {
+			return context.DeadlineExceeded
+		}
+		return call(ctx, cmd)
+	}))
+	src.client, src.claimAt = rdb, time.Time{}
+	s.next(src, "b")
+	require.Equal(t, []bool{true, false, false, false, true, true}, hadTime, "five claims and a read")
+	require.Greater(t, deadlines[5], deadlines[4], "the claim's time doesn't count against the read")
+}
+
 func TestTheFirstFetchWaitsForAsLongAsTheClientDoes(t *testing.T) {
 	testkit.Long(t)
 	t.Parallel()
