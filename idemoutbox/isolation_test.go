@@ -4,6 +4,7 @@ package idemoutbox
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -107,16 +108,58 @@ func TestAMessageThatFailsItsWholeBatchIsSingledOut(t *testing.T) {
 	}
 }
 
-func TestOccasionalSlowSuccessesDoNotPutOffTheTurnOfFullBatches(t *testing.T) {
-	var limit retryLimit
-	r := &relayRun{Relay: Relay{Timeout: defaultTimeout, BatchSize: maxBatchSize}}
-	timeout := &batch{relay: r, start: time.Now().Add(-defaultTimeout), records: make([]Record, 10), moreDue: true}
-	for range smallTurn {
-		limit.update(&batch{relay: r, start: time.Now().Add(-defaultTimeout / 4), published: []int64{1, 2}})
-		limit.update(timeout)
-		limit.update(timeout)
-	}
-	require.Zero(t, limit.get())
+func TestOnlyASlowPublisherPutsOffTheTurnOfFullBatches(t *testing.T) {
+	simulate(t, func(t *testing.T, _ *harness) {
+		r := &relayRun{Relay: Relay{Timeout: defaultTimeout, BatchSize: maxBatchSize}}
+		ended := func(seconds time.Duration, confirmed, failed int) *batch {
+			return &batch{
+				relay: r, start: time.Now().Add(-seconds * time.Second), moreDue: true,
+				records: make([]Record, confirmed+failed), published: make([]int64, confirmed), failures: make([]Failure, failed),
+			}
+		}
+		timeout := ended(10, 0, 10)
+		for name, batches := range map[string][]*batch{
+			"slow":                         {ended(2, 2, 0), ended(4, 4, 0), timeout},
+			"slow, and just too late":      {ended(6, 2, 0), ended(11, 4, 0), timeout},
+			"occasional good retries":      {ended(2, 2, 0), ended(4, 4, 0), timeout, timeout},
+			"as slow at any size":          {ended(3, 2, 0), ended(3, 4, 0), timeout},
+			"a message that fails is slow": {ended(1, 2, 0), ended(5, 3, 1), timeout},
+		} {
+			var limit retryLimit
+			for _, b := range slices.Repeat(batches, smallTurn+1) {
+				limit.update(b)
+			}
+			require.Equal(t, strings.HasPrefix(name, "slow"), limit.get() > 0, name)
+		}
+	})
+}
+
+func TestACutKeepsTheNewestOfTheRetriesThatHaveFailedLeastOften(t *testing.T) {
+	limit := retryLimit{limit: 2}
+	page := []Record{{Seq: 1, Attempts: 1}, {Seq: 2, Attempts: 2}, {Seq: 3, Attempts: 2}, {Seq: 4, Attempts: 3}}
+	require.Equal(t, []Record{page[0], page[2]}, limit.cut(page))
+}
+
+func TestTheLimitOnRetriesEndsWithItsBacklog(t *testing.T) {
+	simulate(t, func(t *testing.T, h *harness) {
+		enqueueRetries := func(ids string) {
+			h.enqueue(strings.Split(ids, "")...)
+			defer h.lock()()
+			for _, r := range h.rows {
+				r.Attempts = 1
+			}
+		}
+		enqueueRetries("abcdefghijkl")
+		h.start(Relay{BatchSize: 10, Publisher: h.slowFor("a", time.Hour)})
+		h.after(defaultTimeout / 2)
+		unlock := h.lock()
+		h.rows = nil // an operator discards them
+		unlock()
+		h.after(time.Minute)
+		enqueueRetries("xyz")
+		h.after(time.Second)
+		require.Equal(t, []int{3}, h.deletes)
+	})
 }
 
 func TestARelayThatCannotPublishLetsAStandbyTry(t *testing.T) {

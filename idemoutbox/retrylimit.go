@@ -25,21 +25,16 @@ const (
 	// have a shorter timeout than the relay.
 	slowFailure = time.Second
 
-	batchSizeHint = "whole batches time out; if the broker is healthy, lower Relay.BatchSize"
+	batchSizeHint = "whole batches fail slowly; if the broker is healthy, lower Relay.BatchSize"
 )
 
 // retryLimit bounds the messages in a batch of retries. The zero retryLimit allows full batches.
 type retryLimit struct {
 	mu       sync.Mutex
-	limit    int  // 0 for full batches
-	timeouts int  // since the small turn began
-	stuck    bool // the latest batch was part of a backlog, and has timed out without a confirmation
-}
-
-func (l *retryLimit) isStuck() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.stuck
+	limit    int           // 0 for full batches
+	timeouts int           // since the small turn began
+	stuck    bool          // the latest batch was part of a backlog, and has timed out without a confirmation
+	success  time.Duration // how long the latest batch took, or 0 unless all its messages were confirmed
 }
 
 func (l *retryLimit) get() int {
@@ -48,38 +43,59 @@ func (l *retryLimit) get() int {
 	return l.limit
 }
 
-// cut reduces a page to the limit. It keeps the records that have failed least often, whose retries are
-// the likeliest to succeed.
+func (l *retryLimit) isStuck() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.stuck
+}
+
+// reset forgets a backlog that is gone.
+func (l *retryLimit) reset() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.limit, l.timeouts, l.stuck = 0, 0, false
+}
+
+// cut reduces a page to the limit. It keeps the newest of the records that have failed least often,
+// whose retries are the likeliest to succeed.
 func (l *retryLimit) cut(page []Record) []Record {
 	limit := l.get()
 	if limit == 0 || len(page) <= limit {
 		return page
 	}
-	kept := slices.SortedStableFunc(slices.Values(page), func(a, b Record) int { return cmp.Compare(a.Attempts, b.Attempts) })[:limit]
+	kept := slices.SortedFunc(slices.Values(page), func(a, b Record) int {
+		return cmp.Or(cmp.Compare(a.Attempts, b.Attempts), cmp.Compare(b.Seq, a.Seq))
+	})[:limit]
 	slices.SortFunc(kept, func(a, b Record) int { return cmp.Compare(a.Seq, b.Seq) })
 	return kept
 }
 
 // update sets the limit by how the publishing of b has ended.
 func (l *retryLimit) update(b *batch) {
-	r, took, confirmed := b.relay, time.Since(b.start), len(b.published)
-	inTime := took < r.Timeout && (confirmed > 0 || took < slowFailure)
+	r, took, confirmed := b.relay, time.Since(b.start), len(b.published) > 0
+	succeeded := confirmed && len(b.failures) == 0 // perhaps just after the deadline
+	inTime := succeeded || took < r.Timeout && (confirmed || took < slowFailure)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.stuck = false
+	previous := l.success
+	l.stuck, l.success = false, 0
+	if succeeded {
+		l.success = took
+	}
 	switch {
 	case inTime:
 		l.limit *= 2
 		if l.limit >= r.BatchSize {
 			l.limit = 0
 		}
-		// A slow success is the sign of a slow Publisher. It takes back only one timeout, or occasional
-		// good retries beside a destination that hangs could put off the full turn forever.
-		if confirmed > 1 && took >= r.Timeout/4 {
+		// If twice the messages take much longer, the Publisher is slow, and the small turn should go on.
+		// That takes back only one timeout, or occasional good retries beside a destination that hangs
+		// could put off the full turn forever.
+		if previous > 0 && l.success >= max(previous*3/2, r.Timeout/4) {
 			l.timeouts = max(l.timeouts-1, 0)
 		}
-	case confirmed > 0: // this Publisher makes progress even in a batch that times out
+	case confirmed: // this Publisher makes progress even in a batch that times out
 		l.limit = 0
 	case !b.moreDue: // without a backlog, the random split of scheduleRetries is enough
 		l.limit = 0

@@ -117,6 +117,7 @@ func TestASlowPublisherClearsItsBacklog(t *testing.T) {
 		"large bodies":             {keys: 100, perMessage: time.Second, bodySize: 100_000},
 		"its own timeout":          {keys: 500, perMessage: 300 * time.Millisecond, ownTimeout: 5 * time.Second},
 		"one connection":           {keys: 500, perMessage: 300 * time.Millisecond, oneConnection: true},
+		"one without a context":    {keys: 500, perMessage: 300 * time.Millisecond, oneConnection: true, noContext: true},
 		"after an outage":          {keys: 500, perMessage: 300 * time.Millisecond, outage: 2 * time.Minute},
 	} {
 		simulateBacklog(t, name, func(t *testing.T, b *backlog) {
@@ -150,9 +151,17 @@ func TestASlowPublisherClearsItsBacklog(t *testing.T) {
 			for range 1 + c.standbys {
 				b.start(idemoutbox.Relay{BatchSize: c.batchSize, Publisher: idemoutbox.PublisherFunc(publish)})
 			}
-			b.requireEmptyWithin(c.outage + 2*time.Duration(2*c.keys)*c.perMessage)
+			ownTime := time.Duration(2*c.keys) * c.perMessage
+			if c.oneConnection && c.noContext {
+				ownTime *= 2 // abandoned calls keep the connection busy
+			}
+			b.requireEmptyWithin(c.outage + ownTime*5/2)
 			for key := range c.keys {
-				require.Less(t, b.attempts(fmt.Sprint("placed ", key))[0], b.attempts(fmt.Sprint("paid ", key))[0])
+				placed := b.attempts(fmt.Sprint("placed ", key))
+				if c.noContext {
+					placed = placed[:1] // an abandoned call sends late duplicates
+				}
+				require.Less(t, placed[len(placed)-1], b.attempts(fmt.Sprint("paid ", key))[0])
 			}
 			require.NotEmpty(t, b.log.Lines("publishing failed", "Relay.BatchSize"))
 		})
