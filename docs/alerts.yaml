@@ -117,7 +117,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has messages of {{ $labels.idem_receiver_name }}, and has handled none for over 10 minutes."
-          action: If they back off, fix the cause of the errors in the log. If they run, a handler hangs. If they only wait, look at the shared store, and at the replica that has their duplicates.
+          action: If they back off, fix the cause of the errors in the log. If they run, a handler hangs. If they only wait, look at the shared store, and at the replica that has their duplicates. Otherwise take a goroutine dump.
           runbook_url: https://github.com/idem-go/idem/blob/main/docs/runbook.md#what-is-stuck
 
       - alert: IdemStuck

@@ -147,7 +147,7 @@ func TestMaxUnsettled(t *testing.T) {
 			b.consume(t, 16)
 			time.Sleep(10 * time.Second)
 			require.Len(t, b.ready, 500-want.held)
-			require.Equal(t, 1, len(b.log.Lines("nothing is being received: messages that can't run fill "+want.full, "429s, limit the rate")))
+			require.Equal(t, 1, len(b.log.Lines("nothing is being received: messages that can't run fill "+want.full, "429s, limit your calls")))
 		})
 	}
 	simulate(t, "caps the workers, and busy ones are no stall", func(t *testing.T) {
