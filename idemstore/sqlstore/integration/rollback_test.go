@@ -110,8 +110,9 @@ func TestFirstPreparesOnlyItsInsert(t *testing.T) {
 		}
 		_, err := a.Store.First(ctx, tx, "bank", idem.ID("old"))
 		before := prepared()
-		_, firstErr := a.Store.First(ctx, tx, "bank", idem.ID("old"))
-		_, batchErr := a.Store.FirstBatch(ctx, tx, "bank", []idem.Identity{idem.ID("old")})
+		// Each call has a new store, since one that has begun to delete claims compares its schema with tx's.
+		_, firstErr := a.replica().First(ctx, tx, "bank", idem.ID("old"))
+		_, batchErr := a.replica().FirstBatch(ctx, tx, "bank", []idem.Identity{idem.ID("old")})
 		require.Equal(t, 2, prepared()-before)
 		return errors.Join(err, firstErr, batchErr)
 	}))
