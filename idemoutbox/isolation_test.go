@@ -113,7 +113,7 @@ func TestOnlyASlowPublisherPutsOffTheTurnOfFullBatches(t *testing.T) {
 		r := &relayRun{Relay: Relay{Timeout: defaultTimeout, BatchSize: maxBatchSize}}
 		ended := func(seconds time.Duration, confirmed, failed int) *batch {
 			return &batch{
-				relay: r, start: time.Now().Add(-seconds * time.Second), moreDue: true,
+				relay: r, start: time.Now().Add(-seconds * time.Second), mayShrink: true,
 				records: make([]Record, confirmed+failed), published: make([]int64, confirmed), failures: make([]Failure, failed),
 			}
 		}
@@ -140,23 +140,53 @@ func TestACutKeepsTheNewestOfTheRetriesThatHaveFailedLeastOften(t *testing.T) {
 	require.Equal(t, []Record{page[0], page[2]}, limit.cut(page))
 }
 
+// enqueueFailed commits a message for each letter, as if its first attempt had failed.
+func (h *harness) enqueueFailed(letters string) {
+	h.enqueue(strings.Split(letters, "")...)
+	defer h.lock()()
+	for _, r := range h.rows {
+		r.Attempts = 1
+	}
+}
+
+func TestAShortRunFindsAGoodRetryAtTheEndOfABacklog(t *testing.T) {
+	simulate(t, func(t *testing.T, h *harness) {
+		h.enqueueFailed("zabcdefghijklmnopqrstuvwxy")
+		h.start(Relay{BatchSize: 10, Publisher: h.broker(func(ctx context.Context, m Message) error {
+			if m.ID == "z" {
+				return nil
+			}
+			<-ctx.Done()
+			return ctx.Err()
+		})})
+		require.Equal(t, "z", h.after(35*time.Second))
+	})
+}
+
+func TestASmallBatchWaitsUntilThePreviousOneIsAbandoned(t *testing.T) {
+	simulate(t, func(t *testing.T, h *harness) {
+		var calls atomic.Int32
+		h.start(Relay{BatchSize: 10, Publisher: PublisherFunc(func(context.Context, []Message) []error {
+			calls.Add(1)
+			<-t.Context().Done()
+			return nil
+		})})
+		h.enqueueFailed("abcdefghijklmnopqrstuvwxyz")
+		h.after(2 * (defaultTimeout + abandonAfter))
+		require.EqualValues(t, 2, calls.Load())
+	})
+}
+
 func TestTheLimitOnRetriesEndsWithItsBacklog(t *testing.T) {
 	simulate(t, func(t *testing.T, h *harness) {
-		enqueueRetries := func(ids string) {
-			h.enqueue(strings.Split(ids, "")...)
-			defer h.lock()()
-			for _, r := range h.rows {
-				r.Attempts = 1
-			}
-		}
-		enqueueRetries("abcdefghijkl")
 		h.start(Relay{BatchSize: 10, Publisher: h.slowFor("a", time.Hour)})
+		h.enqueueFailed("abcdefghijkl")
 		h.after(defaultTimeout / 2)
 		unlock := h.lock()
 		h.rows = nil // an operator discards them
 		unlock()
 		h.after(time.Minute)
-		enqueueRetries("xyz")
+		h.enqueueFailed("xyz")
 		h.after(time.Second)
 		require.Equal(t, []int{3}, h.deletes)
 	})

@@ -97,7 +97,7 @@ func (l *retryLimit) update(b *batch) {
 		}
 	case confirmed: // this Publisher makes progress even in a batch that times out
 		l.limit = 0
-	case !b.moreDue: // without a backlog, the random split of scheduleRetries is enough
+	case !b.mayShrink: // without a backlog, the random split of scheduleRetries is enough
 		l.limit = 0
 	default:
 		l.stuck = true

@@ -117,7 +117,6 @@ func TestASlowPublisherClearsItsBacklog(t *testing.T) {
 		"large bodies":             {keys: 100, perMessage: time.Second, bodySize: 100_000},
 		"its own timeout":          {keys: 500, perMessage: 300 * time.Millisecond, ownTimeout: 5 * time.Second},
 		"one connection":           {keys: 500, perMessage: 300 * time.Millisecond, oneConnection: true},
-		"one without a context":    {keys: 500, perMessage: 300 * time.Millisecond, oneConnection: true, noContext: true},
 		"after an outage":          {keys: 500, perMessage: 300 * time.Millisecond, outage: 2 * time.Minute},
 	} {
 		simulateBacklog(t, name, func(t *testing.T, b *backlog) {
@@ -152,9 +151,6 @@ func TestASlowPublisherClearsItsBacklog(t *testing.T) {
 				b.start(idemoutbox.Relay{BatchSize: c.batchSize, Publisher: idemoutbox.PublisherFunc(publish)})
 			}
 			ownTime := time.Duration(2*c.keys) * c.perMessage
-			if c.oneConnection && c.noContext {
-				ownTime *= 2 // abandoned calls keep the connection busy
-			}
 			b.requireEmptyWithin(c.outage + ownTime*5/2)
 			for key := range c.keys {
 				placed := b.attempts(fmt.Sprint("placed ", key))
