@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20270101043739-b6e8daa45cb6
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270101043937-1faca0815979
+	github.com/idem-go/idem v0.0.0-20270101103458-125edd7ac55e
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270101095506-0e0d441231fa
 	gorm.io/gorm v1.31.2
 )
 
