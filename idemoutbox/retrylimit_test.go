@@ -25,6 +25,9 @@ import (
 // batchSize is a tenth of the default, which makes the tests ten times as quick.
 const batchSize = 100
 
+// rarePolls is a PollInterval for long simulations, which would spend most of their time on idle polls.
+const rarePolls = time.Second
+
 var errRefused = errors.New("connection refused")
 
 // backlog is an outbox with its relays, in simulated time.
@@ -148,7 +151,7 @@ func TestASlowPublisherClearsItsBacklog(t *testing.T) {
 			b.enqueue("placed", c.keys, c.bodySize)
 			b.enqueue("paid", c.keys, c.bodySize)
 			for range 1 + c.standbys {
-				b.start(idemoutbox.Relay{BatchSize: c.batchSize, Publisher: idemoutbox.PublisherFunc(publish)})
+				b.start(idemoutbox.Relay{BatchSize: c.batchSize, PollInterval: rarePolls, Publisher: idemoutbox.PublisherFunc(publish)})
 			}
 			ownTime := time.Duration(2*c.keys) * c.perMessage
 			b.requireEmptyWithin(c.outage + ownTime*5/2)
@@ -266,7 +269,7 @@ func TestSmallBatchesStarveNoMessageOfABacklog(t *testing.T) {
 	} {
 		simulateBacklog(t, name, func(t *testing.T, b *backlog) {
 			b.enqueue("hanging", c.pages*c.batchSize, 0)
-			b.start(idemoutbox.Relay{BatchSize: c.batchSize, Publisher: idemoutbox.PublisherFunc(b.partialOutage)})
+			b.start(idemoutbox.Relay{BatchSize: c.batchSize, PollInterval: rarePolls, Publisher: idemoutbox.PublisherFunc(b.partialOutage)})
 			time.Sleep(15 * time.Minute)
 			for key := range c.pages * c.batchSize {
 				require.Less(t, b.longestWait(fmt.Sprint("hanging ", key)), c.within)
