@@ -5,12 +5,14 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/idem-go/idem"
 	"github.com/idem-go/idem/idemdlq"
 	"github.com/idem-go/idem/internal/testkit"
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 )
@@ -79,6 +81,56 @@ func RunExampleOnANewServer(t *testing.T, consume example) {
 		}
 		require.Equal(t, []string{"bad"}, dead)
 	}
+}
+
+// RunExampleBesideAFailingReplica runs consume three times. The first replica fails every message, and holds
+// as many as it can. The others go on with the example's MaxAckPending, and stop with the server's default.
+func RunExampleBesideAFailingReplica(t *testing.T, consume example) {
+	const maxUnsettled, backlog = 1000, 100
+	q := newQueue(t)
+	t.Cleanup(func() { _ = q.js.DeleteStream(context.Background(), q.name+"_DEAD_billing") })
+	start := func(result error) (runs *atomic.Int64) {
+		runs = new(atomic.Int64)
+		stop := testkit.Start(t, func(ctx context.Context) error {
+			return consume(ctx, q.url(), q.name, consumerName, q.deadPrefix(), func(context.Context, *Delivery) error {
+				runs.Add(1)
+				return result
+			})
+		})
+		t.Cleanup(func() { require.NoError(t, stop()) })
+		return runs
+	}
+	published := 0
+	publish := func(n int) {
+		q.publishAll(make([]string, n))
+		published += n
+	}
+	onlyFailuresAreLeft := func() bool {
+		info := q.info()
+		return info.Delivered.Stream == uint64(published) && info.NumAckPending == maxUnsettled
+	}
+
+	publish(maxUnsettled)
+	start(idem.Transient(errHandler))
+	testkit.Eventually(t, "the failing replica is full", onlyFailuresAreLeft)
+
+	first, second := start(nil), start(nil)
+	testkit.Eventually(t, "both healthy replicas handle messages", func() bool {
+		publish(1)
+		return first.Load() > 0 && second.Load() > 0
+	})
+	publish(backlog)
+	testkit.Eventually(t, "the healthy replicas finish the backlog", onlyFailuresAreLeft)
+	require.EqualValues(t, published-maxUnsettled, first.Load()+second.Load())
+
+	// The control comes last, since each start of a replica overwrites the limit.
+	control, err := q.stream.UpdateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: consumerName})
+	require.NoError(t, err)
+	publish(backlog)
+	testkit.Eventually(t, "the consumer has a backlog", func() bool { return q.info().NumPending == backlog })
+	_, err = control.Next(jetstream.FetchMaxWait(100 * time.Millisecond))
+	require.ErrorIs(t, err, nats.ErrTimeout, "the server delivers nothing")
+	require.EqualValues(t, backlog, q.info().NumPending)
 }
 
 // printedPermissions returns the subjects in the README's rows for the example's setup and for Run.

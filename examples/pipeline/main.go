@@ -152,7 +152,7 @@ func openBroker(ctx context.Context, url string) (jetstream.JetStream, error) {
 		}
 	}
 	for name, subject := range map[string]string{"billing": "shop.ordered", "ledger": "shop.billed"} {
-		config := jetstream.ConsumerConfig{Durable: name, FilterSubject: subject, AckWait: 2 * time.Second}
+		config := jetstream.ConsumerConfig{Durable: name, FilterSubject: subject, AckWait: 2 * time.Second, MaxAckPending: 10_000}
 		if _, err := js.CreateOrUpdateConsumer(ctx, stream, config); err != nil {
 			return nil, err
 		}
