@@ -75,3 +75,35 @@ func TestARateLimiterClearsABacklogUnderAQuotaThatCountsRefusals(t *testing.T) {
 		})
 	}
 }
+
+// It runs the example of docs/receiver.md: 6 calls a second, a Timeout of 10 seconds, and 3 calls a message.
+func TestWorkersDividedByTheCallsOfAMessageMakeNoDeadLetter(t *testing.T) {
+	const backlog, callsAMessage = 150, 3
+	run := func(workers int) (results map[Result]int) {
+		synctest.Test(t, func(t *testing.T) {
+			s, limiter := newScene(t), time.NewTicker(time.Second/6)
+			s.Timeout, s.MaxAttempts = 10*time.Second, 10
+			s.Handle = func(ctx context.Context, _ *delivery) error {
+				for range callsAMessage {
+					select {
+					case <-limiter.C:
+					case <-ctx.Done():
+						return ctx.Err()
+					}
+				}
+				return nil
+			}
+			ctx, stop := context.WithCancel(t.Context())
+			defer time.AfterFunc(15*time.Minute, stop).Stop()
+			q := &queue{deliveries: s.messages(numbered(backlog)...)}
+			require.NoError(t, s.Consume(ctx, workers, q.next))
+			results = map[Result]int{}
+			for _, e := range s.events {
+				results[e.Result]++
+			}
+		})
+		return results
+	}
+	require.Equal(t, map[Result]int{Handled: backlog}, run(10))
+	require.Positive(t, run(30)[Rejected], "with as many workers as one call a message allows")
+}

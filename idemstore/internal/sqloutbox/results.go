@@ -113,7 +113,7 @@ func (t *Table) lockedError(verb string, locked []int64) error {
 	return t.wrapError(verb, &idemoutbox.LockedError{Seqs: locked})
 }
 
-// stamps maps the seq of each row that was read to its created_at. A promoted replica hands out
+// stamps maps the seq of each row that was read to its created_at. A promoted standby hands out
 // the seqs of the rows that it has missed again, but at another time.
 type stamps map[int64]int64
 
