@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20270101103458-125edd7ac55e
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270101095506-0e0d441231fa
+	github.com/idem-go/idem v0.0.0-20270101160517-84879615e284
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270101103525-5757abc76336
 	gorm.io/gorm v1.31.2
 )
 
