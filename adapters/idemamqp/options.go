@@ -137,7 +137,8 @@ func WithDeadLetterQueue(name string) Option { return func(c *config) { c.deadLe
 // one Error when a message is requeued for the third time, which is too late for a limit of 0 or 1.
 //
 // To remove the limit of an existing queue, give it a dead-letter queue and a policy with these
-// keys, and pass [NoDeliveryLimit]:
+// keys, and pass [NoDeliveryLimit]. Let the policy match only this queue, since classic queues would
+// ignore all of it.
 //   - delivery-limit: 2147483647
 //   - dead-letter-exchange: ""
 //   - dead-letter-routing-key: the name of the dead-letter queue
