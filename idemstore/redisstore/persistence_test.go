@@ -47,12 +47,14 @@ func TestPersistenceOnAServerThatHasClaims(t *testing.T) {
 		return len(keys)
 	}
 	appendOnly, fsync := printed(t, `appendonly \w+`)[0], printed(t, `appendfsync \w+`)[0]
+	const infoField = `aof_\w+:\w+`
+	awaited := printed(t, infoField)
 
 	t.Run("the README's steps keep every claim", func(t *testing.T) {
 		s := startWithSnapshot(t)
 		s.run(t, "CONFIG SET rdb-key-save-delay 50000") // a slow rewrite, as on a large server, makes the wait matter
 		s.run(t, printed(t, `CONFIG SET [\w ]+`)[0])
-		client, section, awaited := s.connect(t, ""), strings.Fields(printed(t, `INFO \w+`)[0])[1], printed(t, `aof_\w+:\w+`)
+		client, section := s.connect(t, ""), strings.Fields(printed(t, `INFO \w+`)[0])[1]
 		testkit.Eventually(t, "the rewrite has succeeded", func() bool {
 			info := client.Info(t.Context(), section).Val()
 			return !slices.ContainsFunc(awaited, func(line string) bool { return !strings.Contains(info, line) })
@@ -60,6 +62,12 @@ func TestPersistenceOnAServerThatHasClaims(t *testing.T) {
 		s.run(t, "CONFIG SET "+fsync) // otherwise Redis postpones its writes while the disk is busy
 		addClaims(t, s)
 		require.Equal(t, 2*claims, claimsAfterCrash(t, s, "--"+appendOnly+" --"+fsync))
+	})
+	t.Run("Diagnose advises the same wait", func(t *testing.T) {
+		found, err := diagnoseServer(t.Context(), startServer(t).connect(t, ""))
+		require.NoError(t, err)
+		require.Len(t, found, 1)
+		require.Equal(t, awaited, regexp.MustCompile(infoField).FindAllString(found[0].Fix, -1))
 	})
 	t.Run("the flag alone loses every claim", func(t *testing.T) {
 		s := startWithSnapshot(t)
