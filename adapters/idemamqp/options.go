@@ -137,13 +137,14 @@ func WithDeadLetterQueue(name string) Option { return func(c *config) { c.deadLe
 // one Error when a message is requeued for the third time, which is too late for a limit of 0 or 1.
 //
 // To remove the limit of an existing queue, give it a dead-letter queue and a policy with these
-// keys, and pass [NoDeliveryLimit]. Let the policy match only this queue, since classic queues would
-// ignore all of it.
+// keys, and pass [NoDeliveryLimit]:
 //   - delivery-limit: 2147483647
 //   - dead-letter-exchange: ""
 //   - dead-letter-routing-key: the name of the dead-letter queue
 //   - dead-letter-strategy: at-least-once
 //   - overflow: reject-publish
+//
+// Let the policy match only this queue, since classic queues would ignore all of it.
 func WithDeliveryLimit(n int) Option { return func(c *config) { c.deliveryLimit = &n } }
 
 // WithBrokerDeadLetters tells Run that its queue has a dead-letter exchange, which a client can't
