@@ -35,6 +35,9 @@ func (t *transaction) callWork(ctx context.Context, work func(context.Context) (
 		t.mu.Unlock()
 		err = withFailure(err, failure)
 	}()
+	if watch := t.store.limitWatch; watch != nil {
+		return watch.Run(workContext{ctx, t}, work)
+	}
 	return work(workContext{ctx, t})
 }
 
