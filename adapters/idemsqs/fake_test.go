@@ -90,6 +90,8 @@ var (
 	errDenied    = failure{"AccessDenied", "Access to the resource is denied."}
 	errThrottled = failure{"RequestThrottled", "Request is throttled."}
 	errInternal  = failure{"InternalError", "We encountered an internal error."}
+	errStale     = failure{"InvalidParameterValue", "Value x for parameter ReceiptHandle is invalid. Reason: The receipt handle has expired."}
+	errTooLong   = failure{"InvalidParameterValue", "Value 30 for parameter VisibilityTimeout is invalid. Reason: Total VisibilityTimeout for the message is beyond the limit [43200 seconds]"}
 )
 
 func newFake() *fake {
@@ -311,14 +313,14 @@ func (f *fake) take(q *fakeQueue, in request) (found []fakeMessage) {
 func (q *fakeQueue) changeVisibility(in request) error {
 	i := slices.IndexFunc(q.messages, func(m *fakeMessage) bool { return m.ReceiptHandle == in.ReceiptHandle })
 	if i < 0 {
-		return failure{"ReceiptHandleIsInvalid", "The specified receipt handle isn't valid."}
+		return errStale
 	}
 	m, until := q.messages[i], time.Now().Add(time.Duration(in.VisibilityTimeout)*time.Second)
 	switch {
 	case !m.inFlight():
 		return failure{"MessageNotInflight", "The specified message isn't in flight."}
 	case until.Sub(m.receivedAt) > 12*time.Hour:
-		return failure{"InvalidParameterValue", "Total VisibilityTimeout for the message is beyond the limit [43200 seconds]"}
+		return errTooLong
 	}
 	m.hidden = until
 	return nil

@@ -111,3 +111,16 @@ func TestRedriveReportsADeadLetterThatStaysInvisible(t *testing.T) {
 		require.ErrorContains(t, err, "stays invisible")
 	})
 }
+
+func TestRedriveOutlastsAnEmptyPoll(t *testing.T) {
+	inBubble(t, "orders", func(t *testing.T, q *queue) {
+		q.publish(numbers(50)...)
+		for _, m := range q.messages[2*maxBatch:] { // the third poll misses these
+			m.hidden = time.Now().Add(scanWait * 3 / 2)
+		}
+		moved, err := Redrive(t.Context(), q.client(), q.url, deadURL)
+		require.NoError(t, err)
+		require.Equal(t, 50, moved)
+		require.Zero(t, q.sqs.calls["GetQueueAttributes"], "that would need another permission")
+	})
+}

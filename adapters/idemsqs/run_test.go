@@ -179,6 +179,23 @@ func TestADeliveryIsLostWhenAnotherConsumerHasItsMessage(t *testing.T) {
 	})
 }
 
+func TestOnlyAStaleReceiptLosesADelivery(t *testing.T) {
+	for refusal, lost := range map[failure]bool{
+		errStale: true, {"InvalidParameterValueException", errStale.text}: true,
+		{code: "ReceiptHandleIsInvalid"}: true, {code: "MessageNotInflight"}: true,
+		errTooLong: false, errDenied: false,
+	} {
+		inBubble(t, "orders", func(t *testing.T, q *queue) {
+			q.publish("a")
+			d := q.next(q.source())
+			q.sqs.refuseFirst(1, "ChangeMessageVisibility", refusal)
+			time.Sleep(10 * time.Second) // of 30
+			d.Extend(t.Context())
+			require.Equal(t, lost, d.Lost(), "%#v", refusal)
+		})
+	}
+}
+
 func TestADeliveryIsLostWhenItsExtensionComesTooLate(t *testing.T) {
 	inBubble(t, "orders", func(t *testing.T, q *queue) {
 		q.publish("a")
