@@ -15,8 +15,10 @@
 //   - A topic without a subscription drops what it gets, so dead letters and events wait for one. A
 //     topic is checked once a minute. What is published in the minute after its last subscription is
 //     deleted is lost. Without the permission pubsub.topics.get there is one warning, and no check.
-//   - An outage shows in Status within 20 seconds. A key that stalls the others is logged within two
-//     minutes.
+//   - Status follows a probe, GetSubscription, so an outage shows within 20 seconds, but Consuming stays
+//     true if only the streams fail.
+//   - For each Run, that probe uses six calls a minute of the project's administrator quota of 6,000.
+//   - A key that stalls the others is logged within two minutes.
 //   - A message has at most 10 MB, and 100 attributes of 1,024 bytes. The relay parks a larger one.
 //
 // # The emulations
@@ -64,7 +66,8 @@ var probeInterval = 10 * time.Second
 // and Run returns nil. The client fetches up to Receiver.MaxUnsettled messages ahead.
 //
 // Run returns an error if Pub/Sub refuses the stream for good, as for a missing subscription or
-// permission. During an outage it warns and goes on, and r.Status().Consuming is false.
+// permission. ResourceExhausted on the stream also ends Run with an error. During an outage Run warns
+// and goes on, and r.Status().Consuming is false.
 //
 // A message with an ordering key is never nacked before the stop, since the client would go on with
 // the later ones. It is retried in this process until it is handled or rejected. The messages of a key

@@ -23,6 +23,8 @@
 //   - Prefetched messages wait for their replica, even a stopping one. If handlers take seconds, keep
 //     watermill-amqp's PrefetchCount at its default of 1.
 //   - After InstantAck, the middleware has no effect.
+//   - After Watermill's Duplicator, a guarded message waits for its own claim, so to test duplicates,
+//     publish each message twice.
 //   - Only the broker's delivery limit removes a message that kills the process.
 package idemwatermill
 

@@ -21,6 +21,8 @@ import (
 // also opens a connection before the first message needs one.
 //
 // A step that DynamoDB throttles, as when many functions start at once, is logged and left out.
+//
+// Check fails for another account's table, since DescribeTimeToLive doesn't work across accounts.
 func (s *Store) Check(ctx context.Context) error {
 	if s.client == nil {
 		return errors.New("dynamostore: the client is nil")
