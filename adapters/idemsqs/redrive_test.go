@@ -3,6 +3,7 @@
 package idemsqs
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -122,5 +123,14 @@ func TestRedriveOutlastsAnEmptyPoll(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 50, moved)
 		require.Zero(t, q.sqs.calls["GetQueueAttributes"], "that would need another permission")
+	})
+}
+
+func TestADeadlineInTheLastPollFailsNoRedrive(t *testing.T) {
+	inBubble(t, "orders", func(t *testing.T, q *queue) {
+		ctx, cancel := context.WithTimeout(t.Context(), scanWait/2)
+		defer cancel()
+		_, err := Redrive(ctx, q.client(), q.url, deadURL)
+		require.NoError(t, err)
 	})
 }
