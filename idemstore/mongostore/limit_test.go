@@ -56,7 +56,7 @@ func TestRunsBeyondTheLimitWait(t *testing.T) {
 
 	third := make(chan error, 1)
 	go func() { third <- a.run(t.Context(), "third", a.pay) }()
-	a.log.Await(t, "WARN", "mongostore.WithMaxTransactions", "handlers=2", "waiting_at_limit=1")
+	a.log.Await(t, "WARN", "mongostore: all transactions that WithMaxTransactions", "handlers=2", "waiting_at_limit=1")
 	assert.Len(t, a.commands.Items(), sent, "a run that waits sends nothing")
 	require.NoError(t, first())
 	require.NoError(t, testkit.Receive(t, "the third run's result", third))

@@ -18,7 +18,7 @@ const (
 type PoolWatch struct {
 	Store  string // the name of the package
 	Logger *slog.Logger
-	Stats  func() (inUse, size int) // of the pool, whose size is 0 if it has no limit
+	Stats  func() (inUse, size int) // of the pool, whose size is 0 if it has no limit; nil: the client doesn't tell
 	Limit  *TxLimit                 // nil: none
 
 	running   atomic.Int64
@@ -63,6 +63,10 @@ func (w *PoolWatch) warnIfFull() {
 	if running == 0 || time.Since(w.warnedAt) < stallWarnEvery {
 		return
 	}
+	if w.Stats == nil {
+		w.warnIfRunsWait(running)
+		return
+	}
 	inUse, size := w.Stats()
 	poolIsFull := running >= 2 && size >= 2 && inUse >= size
 	waiting := w.Limit.waiting()
@@ -77,4 +81,12 @@ func (w *PoolWatch) warnIfFull() {
 	}
 	Warn(context.Background(), w.Logger, w.Store+": the pool is full, and no handler has succeeded lately",
 		"for", stallAfter, "handlers", running, "connections", size, "waiting_at_limit", waiting, "hint", hint)
+}
+
+func (w *PoolWatch) warnIfRunsWait(running int64) {
+	if waiting := w.Limit.waiting(); waiting > 0 {
+		w.warnedAt = time.Now()
+		Warn(context.Background(), w.Logger, w.Store+": all transactions that WithMaxTransactions allows are open, and no handler has succeeded lately",
+			"for", stallAfter, "handlers", running, "waiting_at_limit", waiting, "hint", "the handlers or the database are slow")
+	}
 }
