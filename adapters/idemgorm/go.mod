@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20270101160517-84879615e284
+	github.com/idem-go/idem v0.0.0-20270102042610-4d8102032546
 	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270101221855-a59def74f153
 	gorm.io/gorm v1.31.2
 )
