@@ -15,6 +15,7 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
 	"github.com/idem-go/idem/internal/backoff"
+	"github.com/idem-go/idem/internal/ctxjoin"
 	"github.com/idem-go/idem/internal/testproxy"
 )
 
@@ -63,7 +64,8 @@ func (c *trial) inbox(ctx context.Context, in inbox) error {
 	handle := idemstore.Inbox(c.inTx, "billing", func(ctx context.Context, _ *delivery) error {
 		err := c.payAndEnqueue(ctx)
 		switch {
-		case ctx.Err() != nil: // the one failure that would rightly use an attempt
+		case ctxjoin.HasEnded(ctx): // the one failure that would rightly use an attempt
+			<-ctx.Done() // a socket's deadline can be ahead of the context's timer
 			return idem.Transient(ctx.Err())
 		case err != nil && in.hidesError:
 			return errors.New("the payment failed")
