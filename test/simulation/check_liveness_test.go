@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"slices"
 	"time"
 
 	"github.com/idem-go/idem"
@@ -87,6 +88,8 @@ func (d *delivery) mayAwaitClaimOf(other *delivery) bool {
 	switch {
 	case !d.Guard.shared():
 		return local && other.doneAt == never
+	case local && d.mayPoll() && !d.past(other.doneAt+guardPoll+2*d.Latency):
+		return true // the claim has moved to this replica between two polls, so only the next one shows its end
 	case local: // if the claim ended just as d began to wait, the guard takes it for another replica's
 		return other.doneAt == never || outage && other.doneAt >= d.arrivedAt
 	case outage: // d waits a lease from when it last saw the claim
@@ -94,6 +97,13 @@ func (d *delivery) mayAwaitClaimOf(other *delivery) bool {
 	default:
 		return !d.past(other.doneAt + d.strayClaimLasts())
 	}
+}
+
+// mayPoll reports whether d may have found the claim of another process, and so asks the store until that ends.
+func (d *delivery) mayPoll() bool {
+	return slices.ContainsFunc(d.job.deliveries, func(other *delivery) bool {
+		return other.process != d.process && other.doneAt >= d.arrivedAt
+	})
 }
 
 func (d *delivery) leadsGroup() bool {

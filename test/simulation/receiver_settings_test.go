@@ -63,6 +63,7 @@ func (g guardKind) shared() bool { return g == failOpen || g == failClosed }
 const (
 	memoryWindow   = 5 * time.Minute / 2 // the guaranteed half
 	redeliveryWait = 35 * time.Second    // of a group
+	guardPoll      = time.Second / 4     // for another replica's claim
 	guardRecovery  = 2 * time.Second     // two attempts that hang, the wait for a probe, and a backoff
 )
 
