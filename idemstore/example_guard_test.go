@@ -17,9 +17,9 @@ func ExampleGuardID() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	_, _ = idem.Do(ctx, guard, idem.IDAt("payment-17", "orders"), func(context.Context) error { return nil })
+	_, _ = idem.Do(ctx, guard, idem.IDAt("order-17-placed", "orders"), func(context.Context) error { return nil })
 
-	claim, found, err := store.Lookup(ctx, idemstore.GuardID("billing", idem.IDAt("payment-17", "orders")))
+	claim, found, err := store.Lookup(ctx, idemstore.GuardID("billing", idem.IDAt("order-17-placed", "orders")))
 	fmt.Println(found, claim.Done, claim.Left.Round(time.Minute), err)
 	// Output: true true 1h0m0s <nil>
 }

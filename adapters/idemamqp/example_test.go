@@ -27,17 +27,17 @@ func consume(ctx context.Context, queue string, handle func(context.Context, *id
 }
 
 func handle(ctx context.Context, d *idemamqp.Delivery) error {
-	err := charge(ctx, d.Msg().Body)
+	err := notify(ctx, d.Msg().Body)
 	if errors.Is(err, errProviderDown) {
 		return idem.Transient(err) // an outage uses up no attempts
 	}
 	return err
 }
 
-var errProviderDown = errors.New("the payment provider is down")
+var errProviderDown = errors.New("the mail provider is down")
 
-func charge(_ context.Context, order []byte) error {
-	fmt.Printf("charged %s\n", order)
+func notify(_ context.Context, order []byte) error {
+	fmt.Printf("notified of %s\n", order)
 	return nil
 }
 
@@ -53,7 +53,7 @@ func ExampleNewDelivery() {
 	err := handle(context.Background(), d)
 	fmt.Println(err, d.Settled())
 	// Output:
-	// charged order 17
+	// notified of order 17
 	// <nil> Unsettled
 }
 

@@ -26,22 +26,22 @@ func Example() {
 	produce(broker, "order 1", "order 2", "order 1", "nonsense", "order 3")
 	ctx, stop := context.WithCancel(context.Background())
 	attempts := 0
-	charge := func(_ context.Context, d *idemkafka.Delivery) error {
+	notify := func(_ context.Context, d *idemkafka.Delivery) error {
 		order := string(d.Record().Value)
 		if attempts++; order == "order 2" && attempts == 2 {
-			return idem.Transient(errors.New("the bank is closed"))
+			return idem.Transient(errors.New("the mail server is down"))
 		}
 		if order == "nonsense" {
 			return idem.WithOutcome(errors.New("not an order"), idem.Reject)
 		}
-		fmt.Println("charged", order)
+		fmt.Println("notified of", order)
 		if order == "order 3" {
 			stop()
 		}
 		return nil
 	}
 
-	check(consume(ctx, broker, charge))
+	check(consume(ctx, broker, notify))
 
 	client, err := kgo.NewClient(kgo.SeedBrokers(broker))
 	check(err)
@@ -51,22 +51,22 @@ func Example() {
 		fmt.Println("dead letter:", string(letter.Body))
 	}
 	// Output:
-	// charged order 1
-	// charged order 2
-	// charged order 3
+	// notified of order 1
+	// notified of order 2
+	// notified of order 3
 	// dead letter: nonsense
 }
 
 type handler = func(context.Context, *idemkafka.Delivery) error
 
-func consume(ctx context.Context, broker string, charge handler) error {
+func consume(ctx context.Context, broker string, notify handler) error {
 	guard, err := idem.NewGenerational() // for several replicas: idemstore.NewGuard
 	if err != nil {
 		return err
 	}
 	receiver := &idemkafka.Receiver{
 		Guard:       guard,
-		Handle:      charge, // returns idem.Transient(err) while a dependency is down
+		Handle:      notify, // returns idem.Transient(err) while a dependency is down
 		Group:       idemkafka.ByKey,
 		MaxAttempts: 10,
 		Timeout:     10 * time.Second,

@@ -15,36 +15,36 @@ import (
 	"github.com/idem-go/idem/idemoutbox"
 )
 
-func consume(ctx context.Context, rdb redis.UniversalClient, stream string, charge func(context.Context, *idemredis.Delivery) error) error {
+func consume(ctx context.Context, rdb redis.UniversalClient, stream string, notify func(context.Context, *idemredis.Delivery) error) error {
 	guard, err := idem.NewGenerational() // for several replicas: idemstore.NewGuard
 	if err != nil {
 		return err
 	}
-	receiver := &idemredis.Receiver{Guard: guard, Handle: charge, MaxAttempts: 10, Timeout: 10 * time.Second, Drain: 15 * time.Second}
+	receiver := &idemredis.Receiver{Guard: guard, Handle: notify, MaxAttempts: 10, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 	return idemredis.Run(ctx, rdb, stream, "billing", receiver, 16,
 		idemredis.WithIDFrom(idemid.First(idemid.Header("idem-id"), idemid.Header("event_id"))),
 		idemredis.WithDeadLetterStream(stream+":dead"))
 }
 
-func charge(_ context.Context, d *idemredis.Delivery) error {
-	fmt.Println("charged", d.Msg().Values["order"])
+func notify(_ context.Context, d *idemredis.Delivery) error {
+	fmt.Println("notified of", d.Msg().Values["order"])
 	return nil
 }
 
 func Example() {
 	rdb := redis.NewClient(&redis.Options{Addr: "127.0.0.1:6379", ContextTimeoutEnabled: true})
-	if err := consume(context.Background(), rdb, "orders", charge); err != nil {
+	if err := consume(context.Background(), rdb, "orders", notify); err != nil {
 		log.Print(err)
 	}
 }
 
 func ExampleNewDelivery() {
 	d := idemredis.NewDelivery("orders", "billing", redis.XMessage{ID: "1-0", Values: map[string]any{"order": "7"}})
-	receiver := &idemredis.Receiver{Handle: charge}
+	receiver := &idemredis.Receiver{Handle: notify}
 	err := receiver.Receive(context.Background(), d)
 	fmt.Println(d.Settled(), err)
 	// Output:
-	// charged 7
+	// notified of 7
 	// Ack <nil>
 }
 

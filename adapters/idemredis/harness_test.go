@@ -179,7 +179,7 @@ func (r *runs) count(id string) int {
 }
 
 // example is the function that has the README's snippet.
-type example = func(ctx context.Context, rdb redis.UniversalClient, stream string, charge func(context.Context, *Delivery) error) error
+type example = func(ctx context.Context, rdb redis.UniversalClient, stream string, notify func(context.Context, *Delivery) error) error
 
 // RunExample runs the README's snippet on a stream that has only its group.
 func RunExample(t *testing.T, consume example) {
@@ -199,13 +199,13 @@ func (s *scene) runExample(consume example, rdb redis.UniversalClient) {
 		s.add("event_id", "a", "idem-id", "b", "order", "billed") // an outbox's event that has inherited a field
 	}
 	last := s.add("event_id", "c", "order", "rejected")
-	var charged testkit.List
+	var notified testkit.List
 	stop := testkit.Start(s, func(ctx context.Context) error {
 		return consume(ctx, rdb, s.stream, func(_ context.Context, d *Delivery) error {
 			if d.Header("order") == "rejected" {
 				return errRejected
 			}
-			charged.Add(d.Header("order"))
+			notified.Add(d.Header("order"))
 			return nil
 		})
 	})
@@ -214,6 +214,6 @@ func (s *scene) runExample(consume example, rdb redis.UniversalClient) {
 		return err == nil && groups[0].LastDeliveredID == last && groups[0].Pending == 0
 	})
 	require.NoError(s, stop())
-	assert.ElementsMatch(s, []string{"placed", "billed"}, charged.Items())
+	assert.ElementsMatch(s, []string{"placed", "billed"}, notified.Items())
 	assert.Equal(s, []string{"rejected"}, s.deadLetters())
 }

@@ -23,25 +23,25 @@ const (
 	dlqURL   = "https://sqs.eu-central-1.amazonaws.com/123456789012/orders-dead" // for orders.fifo: orders-dead.fifo
 )
 
-func consume(ctx context.Context, config aws.Config, queueURL, dlqURL string, charge func(context.Context, *idemsqs.Delivery) error) error {
+func consume(ctx context.Context, config aws.Config, queueURL, dlqURL string, notify func(context.Context, *idemsqs.Delivery) error) error {
 	guard, err := idem.NewGenerational() // for several replicas: idemstore.NewGuard
 	if err != nil {
 		return err
 	}
-	receiver := &idemsqs.Receiver{Guard: guard, Handle: charge, MaxAttempts: 10, Timeout: 10 * time.Second, Drain: 15 * time.Second}
+	receiver := &idemsqs.Receiver{Guard: guard, Handle: notify, MaxAttempts: 10, Timeout: 10 * time.Second, Drain: 15 * time.Second}
 	return idemsqs.Run(ctx, sqs.NewFromConfig(config), queueURL, receiver, 16, // until ctx ends
 		idemsqs.WithIDFrom(idemid.First(idemid.Header("idem-id"), idemid.Header("event-id"))),
 		idemsqs.WithDeadLetterQueue(dlqURL))
 }
 
-func charge(_ context.Context, d *idemsqs.Delivery) error {
-	fmt.Println("charged", aws.ToString(d.Msg().Body))
+func notify(_ context.Context, d *idemsqs.Delivery) error {
+	fmt.Println("notified of", aws.ToString(d.Msg().Body))
 	return nil
 }
 
 func Example() {
 	var config aws.Config // from LoadDefaultConfig of aws-sdk-go-v2/config
-	if err := consume(context.Background(), config, queueURL, dlqURL, charge); err != nil {
+	if err := consume(context.Background(), config, queueURL, dlqURL, notify); err != nil {
 		log.Print(err)
 	}
 }

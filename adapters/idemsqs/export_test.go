@@ -14,7 +14,7 @@ import (
 )
 
 // RunExample runs the README's snippet on a standard and a FIFO queue.
-func RunExample(t *testing.T, consume func(ctx context.Context, config aws.Config, queueURL, dlqURL string, charge func(context.Context, *Delivery) error) error) {
+func RunExample(t *testing.T, consume func(ctx context.Context, config aws.Config, queueURL, dlqURL string, notify func(context.Context, *Delivery) error) error) {
 	onEachServer(t, func(t *testing.T, s *server) {
 		send := func(body string, attributes map[string]string) {
 			in := &sqs.SendMessageInput{QueueUrl: &s.url, MessageBody: &body, MessageAttributes: map[string]types.MessageAttributeValue{}}
@@ -35,19 +35,19 @@ func RunExample(t *testing.T, consume func(ctx context.Context, config aws.Confi
 
 		config := testConfig(*s.client.Options().BaseEndpoint)
 		config.HTTPClient = s.client.Options().HTTPClient
-		var charged testkit.List
+		var notified testkit.List
 		stop := testkit.Start(t, func(ctx context.Context) error {
 			return consume(ctx, config, s.url, s.deadURL, func(ctx context.Context, d *Delivery) error {
 				if body(d) == "rejected" {
 					return reject(ctx, d)
 				}
-				charged.Add(body(d))
+				notified.Add(body(d))
 				return nil
 			})
 		})
 		testkit.Eventually(t, "the queue is empty", func() bool { return s.count(s.url) == 0 })
 		require.NoError(t, stop())
-		require.ElementsMatch(t, []string{"placed", "billed"}, charged.Items())
+		require.ElementsMatch(t, []string{"placed", "billed"}, notified.Items())
 		require.Equal(t, []string{"rejected"}, s.peekDeadLetters())
 	})
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/idem-go/idem/adapters/idemwatermill"
 )
 
-// An order that is published twice is charged once.
+// An order that is published twice causes one notification.
 func Example() {
 	pubsub := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, nil)
 	router, err := message.NewRouter(message.RouterConfig{}, nil)
@@ -31,7 +31,7 @@ func Example() {
 	router.AddMiddleware(poison, once) // in this order
 
 	router.AddConsumerHandler("billing", "orders", pubsub, func(msg *message.Message) error {
-		fmt.Println("charged", msg.Metadata.Get("event_id"))
+		fmt.Println("notified of", msg.Metadata.Get("event_id"))
 		return nil
 	})
 	go func() { check(router.Run(context.Background())) }()
@@ -44,8 +44,8 @@ func Example() {
 	}
 	check(router.Close())
 	// Output:
-	// charged event-1
-	// charged event-2
+	// notified of event-1
+	// notified of event-2
 }
 
 func check(err error) {

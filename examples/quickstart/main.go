@@ -1,4 +1,4 @@
-// Quickstart shows what idem is for. A shop charges its customers for the orders that a
+// Quickstart shows what idem is for. A shop mails a confirmation for each order that a
 // message broker delivers, first without a guard and then with one.
 //
 //	go run ./examples/quickstart
@@ -14,18 +14,18 @@ import (
 	"github.com/idem-go/idem"
 )
 
-const story = `A shop has sold %d books for $%d each. It charges its customers when a message broker
+const story = `A shop has sold %d books. It mails each customer a confirmation when a message broker
 delivers the order. The broker is a NATS server in this program. A few usual things go wrong:
 
   - the web shop sends every 5th order twice, because the broker's reply got lost
-  - the payment provider fails now and then, so some orders have to be tried again
-  - the connection to the broker is cut once, while payments are under way
+  - the mail provider fails now and then, so some orders have to be tried again
+  - the connection to the broker is cut once, while mails are under way
 
 `
 
 const moral = `
-%d orders were sent twice. The others were charged again because the connection was cut before
-the broker knew that they were paid.
+%d orders were sent twice. The others were confirmed again because the connection was cut before
+the broker knew that they were handled.
 
 This guard is in the memory of one process. For several replicas see docs/replicas.md.
 `
@@ -44,7 +44,7 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer broker.stop()
-	fmt.Printf(story, orders, price)
+	fmt.Printf(story, orders)
 
 	guard, err := idem.NewGenerational()
 	if err != nil {
@@ -64,17 +64,17 @@ func run(ctx context.Context) error {
 	return nil
 }
 
-func report(without, with *bank) {
+func report(without, with *mailer) {
 	fmt.Printf("\n%-36s%16s%16s\n", "", "without a guard", "with a guard")
 	for _, line := range []struct {
 		name  string
-		value func(*bank) string
+		value func(*mailer) string
 	}{
-		{"failed payments that were tried again", func(b *bank) string { return fmt.Sprint(b.failures) }},
-		{"customers who were charged once", func(b *bank) string { return fmt.Sprint(b.charged(once)) }},
-		{"customers who were charged again", func(b *bank) string { return fmt.Sprint(b.charged(again)) }},
-		{"customers who were never charged", func(b *bank) string { return fmt.Sprint(b.charged(never)) }},
-		{"money to be paid back", func(b *bank) string { return fmt.Sprintf("$%d", price*b.tooMany()) }},
+		{"failed mails that were tried again", func(m *mailer) string { return fmt.Sprint(m.failures) }},
+		{"customers who got one confirmation", func(m *mailer) string { return fmt.Sprint(m.mailed(once)) }},
+		{"customers who got more than one", func(m *mailer) string { return fmt.Sprint(m.mailed(again)) }},
+		{"customers who got none", func(m *mailer) string { return fmt.Sprint(m.mailed(never)) }},
+		{"duplicate confirmations", func(m *mailer) string { return fmt.Sprint(m.tooMany()) }},
 	} {
 		fmt.Printf("%-37s%15s%16s\n", line.name, line.value(without), line.value(with))
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestOnlyTheGuardChargesEachCustomerOnce(t *testing.T) {
+func TestOnlyTheGuardMailsEachCustomerOnce(t *testing.T) {
 	broker, err := startBroker()
 	require.NoError(t, err)
 	defer broker.stop()
@@ -16,11 +16,11 @@ func TestOnlyTheGuardChargesEachCustomerOnce(t *testing.T) {
 
 	with, err := sell(t.Context(), broker, "with", guard)
 	require.NoError(t, err)
-	require.Equal(t, orders, with.charged(once))
+	require.Equal(t, orders, with.mailed(once))
 	require.Positive(t, with.failures)
 
 	without, err := sell(t.Context(), broker, "without", nil)
 	require.NoError(t, err)
 	require.Positive(t, without.tooMany())
-	require.Zero(t, without.charged(never))
+	require.Zero(t, without.mailed(never))
 }

@@ -14,21 +14,18 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-const (
-	orders = 200
-	price  = 20 // dollars
-)
+const orders = 200
 
 // shop consumes the orders of one stream.
 type shop struct {
 	broker *broker
 	stream string
 	guard  idem.IdempotencyGuard
-	bank   *bank
+	mailer *mailer
 }
 
-// sell publishes the orders and charges the customers, until the broker has none left.
-func sell(ctx context.Context, b *broker, stream string, guard idem.IdempotencyGuard) (*bank, error) {
+// sell publishes the orders and mails the customers, until the broker has none left.
+func sell(ctx context.Context, b *broker, stream string, guard idem.IdempotencyGuard) (*mailer, error) {
 	conn, js, err := b.connect()
 	if err != nil {
 		return nil, err
@@ -38,7 +35,7 @@ func sell(ctx context.Context, b *broker, stream string, guard idem.IdempotencyG
 	if err != nil {
 		return nil, err
 	}
-	s := &shop{broker: b, stream: stream, guard: guard, bank: newBank()}
+	s := &shop{broker: b, stream: stream, guard: guard, mailer: newMailer()}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	done := make(chan error, 1)
@@ -47,7 +44,7 @@ func sell(ctx context.Context, b *broker, stream string, guard idem.IdempotencyG
 		return nil, err
 	}
 	stop()
-	return s.bank, <-done
+	return s.mailer, <-done
 }
 
 // publish sends each order, and every fifth one twice.
@@ -67,16 +64,16 @@ func publish(ctx context.Context, js jetstream.JetStream, stream string) (jetstr
 			}
 		}
 	}
-	return js.CreateConsumer(ctx, stream, jetstream.ConsumerConfig{Durable: "payments", AckPolicy: jetstream.AckExplicitPolicy, AckWait: time.Second})
+	return js.CreateConsumer(ctx, stream, jetstream.ConsumerConfig{Durable: "confirmations", AckPolicy: jetstream.AckExplicitPolicy, AckWait: time.Second})
 }
 
-// consume charges the customers. The first connection is cut half way.
+// consume mails the customers. The first connection is cut half way.
 func (s *shop) consume(ctx context.Context) error {
 	conn, js, err := s.broker.connect()
 	if err != nil {
 		return err
 	}
-	s.bank.atHalf = conn.Close
+	s.mailer.atHalf = conn.Close
 	if err := s.receive(ctx, js); !errors.Is(err, nats.ErrConnectionClosed) {
 		return err
 	}
@@ -91,11 +88,11 @@ func (s *shop) consume(ctx context.Context) error {
 // receive is all the code that a consumer needs.
 func (s *shop) receive(ctx context.Context, js jetstream.JetStream) error {
 	receiver := &idemnats.Receiver{Guard: s.guard, Handle: s.handle, Logger: slog.New(slog.DiscardHandler)}
-	return idemnats.Run(ctx, js, s.stream, "payments", receiver, 8, idemnats.WithID(orderOf))
+	return idemnats.Run(ctx, js, s.stream, "confirmations", receiver, 8, idemnats.WithID(orderOf))
 }
 
 func (s *shop) handle(_ context.Context, d *idemnats.Delivery) error {
-	return s.bank.charge(orderOf(d.Msg()))
+	return s.mailer.confirm(orderOf(d.Msg()))
 }
 
 func orderOf(m jetstream.Msg) string { return m.Headers().Get("Order") }
@@ -111,32 +108,32 @@ func untilEmpty(ctx context.Context, consumer jetstream.Consumer) error {
 	}
 }
 
-// bank is the payment provider. A charge takes 10 milliseconds. The first one fails for every
+// mailer is the mail provider. A mail takes 10 milliseconds. The first one fails for every
 // tenth order.
-type bank struct {
+type mailer struct {
 	mu       sync.Mutex
-	charges  map[string]int
+	mails    map[string]int
 	failures int
 	atHalf   func() // called once
 }
 
-func newBank() *bank { return &bank{charges: make(map[string]int)} }
+func newMailer() *mailer { return &mailer{mails: make(map[string]int)} }
 
-var errProvider = errors.New("the payment provider doesn't answer")
+var errProvider = errors.New("the mail provider doesn't answer")
 
-func (b *bank) charge(order string) error {
+func (m *mailer) confirm(order string) error {
 	time.Sleep(10 * time.Millisecond)
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if _, known := b.charges[order]; !known && order[len(order)-1] == '7' {
-		b.charges[order] = 0
-		b.failures++
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if _, known := m.mails[order]; !known && order[len(order)-1] == '7' {
+		m.mails[order] = 0
+		m.failures++
 		return errProvider
 	}
-	b.charges[order]++
-	if len(b.charges) == orders/2 && b.atHalf != nil {
-		b.atHalf()
-		b.atHalf = nil
+	m.mails[order]++
+	if len(m.mails) == orders/2 && m.atHalf != nil {
+		m.atHalf()
+		m.atHalf = nil
 	}
 	return nil
 }
@@ -145,23 +142,23 @@ func never(n int) bool { return n == 0 }
 func once(n int) bool  { return n == 1 }
 func again(n int) bool { return n > 1 }
 
-// charged returns how many customers were charged that often.
-func (b *bank) charged(often func(int) bool) (customers int) {
-	for _, n := range b.charges {
+// mailed returns how many customers were mailed that often.
+func (m *mailer) mailed(often func(int) bool) (customers int) {
+	for _, n := range m.mails {
 		if often(n) {
 			customers++
 		}
 	}
 	if often(0) {
-		customers += orders - len(b.charges)
+		customers += orders - len(m.mails)
 	}
 	return customers
 }
 
-// tooMany returns the number of charges beyond the first of each order.
-func (b *bank) tooMany() (n int) {
-	for _, charges := range b.charges {
-		n += max(0, charges-1)
+// tooMany returns the number of mails beyond the first of each order.
+func (m *mailer) tooMany() (n int) {
+	for _, mails := range m.mails {
+		n += max(0, mails-1)
 	}
 	return n
 }

@@ -29,8 +29,8 @@ func Example_sharedGuard() {
 		log.Fatal(err)
 	}
 
-	_, err = idem.Do(ctx, guard, idem.IDAt("payment-17", "orders"), func(context.Context) error {
-		log.Print("calling the provider")
+	_, err = idem.Do(ctx, guard, idem.IDAt("order-17-placed", "orders"), func(context.Context) error {
+		log.Print("sending the receipt")
 		return nil
 	})
 	if err != nil {

@@ -20,16 +20,16 @@ import (
 
 // This file is the manual's consumer on amqp091 alone, and the manual's test of it, which needs no broker.
 
-// errMalformed is what charge returns for an order that can never succeed.
+// errMalformed is what notify returns for an order that can never succeed.
 var errMalformed = errors.New("the order is malformed")
 
 type orderConsumer struct {
 	guard  idem.IdempotencyGuard
-	charge func(ctx context.Context, order []byte) error
+	notify func(ctx context.Context, order []byte) error
 }
 
 // consume returns when ctx has ended or the channel has closed, and the workers have finished.
-// So give each call inside charge a timeout, or one that hangs prevents a reconnect.
+// So give each call inside notify a timeout, or one that hangs prevents a reconnect.
 func (c *orderConsumer) consume(ctx context.Context, ch *amqp.Channel, queue string) error {
 	const workers = 8
 	if err := ch.Qos(workers, 0, false); err != nil {
@@ -91,7 +91,7 @@ func (c *orderConsumer) try(ctx context.Context, d amqp.Delivery) (err error) {
 		}
 	}()
 	_, err = idem.Do(ctx, c.guard, idem.IDAt(d.MessageId, "orders"), func(ctx context.Context) error {
-		return c.charge(ctx, d.Body)
+		return c.notify(ctx, d.Body)
 	})
 	return err
 }
@@ -117,7 +117,7 @@ func testOrderConsumer(t *testing.T, failure string) {
 		return func(ctx context.Context, id string) bool {
 			ctx, shutDown := context.WithCancel(ctx)
 			defer shutDown()
-			c := &orderConsumer{guard: guard, charge: func(ctx context.Context, _ []byte) error {
+			c := &orderConsumer{guard: guard, notify: func(ctx context.Context, _ []byte) error {
 				err := work(ctx)
 				switch {
 				case err != nil && failure == "panic":

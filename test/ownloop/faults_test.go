@@ -124,12 +124,12 @@ func TestDeliverStopsWaitingWhenItsContextEnds(t *testing.T) {
 func TestAnOutageOfTheHandlerLosesNothing(t *testing.T) {
 	const limit = 2
 	for name, start := range map[string]func(*queue, func(context.Context, []byte) error){
-		"orderConsumer": func(q *queue, charge func(context.Context, []byte) error) {
+		"orderConsumer": func(q *queue, notify func(context.Context, []byte) error) {
 			_, ch := q.connect()
-			q.startOrderConsumer(q.Context(), ch, charge)
+			q.startOrderConsumer(q.Context(), ch, notify)
 		},
-		"deliverWithBackoff": func(q *queue, charge func(context.Context, []byte) error) {
-			q.consume(deliverWithBackoff, newGuard(q), charge)
+		"deliverWithBackoff": func(q *queue, notify func(context.Context, []byte) error) {
+			q.consume(deliverWithBackoff, newGuard(q), notify)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -218,7 +218,7 @@ func TestOrderConsumerLimitsTheBackoffAndNotTheHandler(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				start, calls := time.Now(), 0
-				c := &orderConsumer{guard: newGuard(t), charge: func(ctx context.Context, _ []byte) error {
+				c := &orderConsumer{guard: newGuard(t), notify: func(ctx context.Context, _ []byte) error {
 					calls++
 					select {
 					case <-time.After(tt.takes):

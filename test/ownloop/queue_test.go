@@ -63,7 +63,7 @@ func (q *queue) connect() (*amqp.Connection, *amqp.Channel) {
 type loop func(ctx context.Context, guard idem.IdempotencyGuard, id string, handle func() error) idem.Outcome
 
 // consume starts a consumer that tells the broker each outcome of the loop at once.
-func (q *queue) consume(loop loop, guard idem.IdempotencyGuard, charge func(context.Context, []byte) error) *amqp.Connection {
+func (q *queue) consume(loop loop, guard idem.IdempotencyGuard, notify func(context.Context, []byte) error) *amqp.Connection {
 	conn, ch := q.connect()
 	require.NoError(q, ch.Qos(workers, 0, false))
 	deliveries, err := ch.Consume(q.name, "", false, false, false, false, nil)
@@ -72,7 +72,7 @@ func (q *queue) consume(loop loop, guard idem.IdempotencyGuard, charge func(cont
 	for range workers {
 		go func() {
 			for d := range deliveries { // an ack or nack fails only after the test has closed the connection
-				if loop(ctx, guard, d.MessageId, func() error { return charge(ctx, d.Body) }) == idem.Ack {
+				if loop(ctx, guard, d.MessageId, func() error { return notify(ctx, d.Body) }) == idem.Ack {
 					_ = d.Ack(false)
 				} else {
 					_ = d.Nack(false, true)
@@ -84,8 +84,8 @@ func (q *queue) consume(loop loop, guard idem.IdempotencyGuard, charge func(cont
 }
 
 // startOrderConsumer returns a channel that gets the result of consume.
-func (q *queue) startOrderConsumer(ctx context.Context, ch *amqp.Channel, charge func(context.Context, []byte) error) <-chan error {
-	c := &orderConsumer{guard: newGuard(q), charge: charge}
+func (q *queue) startOrderConsumer(ctx context.Context, ch *amqp.Channel, notify func(context.Context, []byte) error) <-chan error {
+	c := &orderConsumer{guard: newGuard(q), notify: notify}
 	stopped := make(chan error, 1)
 	go func() { stopped <- c.consume(ctx, ch, q.name) }()
 	return stopped
