@@ -45,6 +45,20 @@ func TestRunFetchesNoMoreThanItsWorkersCanHandle(t *testing.T) {
 	q.settled()
 }
 
+func TestAFetchIsLimitedByItsBytes(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t)
+	for range 8 + 9 {
+		q.publishMsg(nil, make([]byte, 900_000))
+	}
+	q.publishAll(make([]string, 9+50))
+	s := q.source()
+	for _, want := range []int{8, 9, 9, 50} { // by max_payload, twice by large messages, and then by small ones
+		require.NoError(t, s.pull(pullRequest{Batch: 50, Expires: testkit.Patience}))
+		require.Equal(t, want, len(s.fetched.Drain()))
+	}
+}
+
 // What comes to a fetch when Run is about to end doesn't have to wait for AckWait.
 func TestRunGivesBackWhatItHasFetched(t *testing.T) {
 	t.Parallel()

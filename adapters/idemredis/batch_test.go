@@ -1,7 +1,9 @@
 package idemredis
 
 import (
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -19,6 +21,34 @@ func TestOneCallReadsOrClaimsManyEntries(t *testing.T) {
 		require.Equal(t, deliveries+1, s.pending()[7].RetryCount)
 		src.requeueFetched()
 	}
+}
+
+func TestAFetchIsLimitedByItsBytes(t *testing.T) {
+	s := newScene(t)
+	for range 8 + 9 {
+		s.add("body", strings.Repeat("x", 900_000))
+	}
+	s.publish(adaptertest.IDs(9 + 50)...)
+	src := s.source(long)
+	var entries []string
+	fetch := func(want int) {
+		require.NoError(t, src.fetch(t.Context(), 50, maxCall))
+		require.Equal(t, want, src.fetched.Len())
+		for _, d := range src.fetched.Drain() {
+			entries = append(entries, d.msg.ID)
+		}
+	}
+	for _, want := range []int{8, 9, 9, 50} { // by a guess, twice by large entries, and then by small ones
+		fetch(want)
+	}
+
+	read := entries
+	s.claimElsewhere()
+	entries, src.claimAt = nil, time.Time{}
+	for _, want := range []int{10, 50, 16} { // a claim goes by its own entries, although small ones came last
+		fetch(want)
+	}
+	require.Equal(t, read, entries)
 }
 
 func TestEachUpdateOfABatchHasItsOwnResult(t *testing.T) {
