@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20270102102111-c3eae3836fa2
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270102102111-0fa1bbd8711d
+	github.com/idem-go/idem v0.0.0-20270103001855-8ded2aac2383
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270102110159-63fbffa6f4ec
 	gorm.io/gorm v1.31.2
 )
 
