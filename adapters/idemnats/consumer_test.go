@@ -167,37 +167,21 @@ func TestAStopKeepsTheOrderOfRedeliveriesThatItHasNotFetched(t *testing.T) {
 	t.Parallel()
 	q, ids := newQueue(t), adaptertest.IDs(10)
 	q.publishAll(ids)
-	require.Equal(t, ids, q.runWithTwoRestarts(q.js, len(ids)))
-}
-
-func TestAStopKeepsTheOrderOfLargeRedeliveriesOnASlowLink(t *testing.T) {
-	testkit.Slow(t) // the stop has only a few seconds
-	q, ids := newQueue(t), adaptertest.IDs(45)
-	for _, id := range ids {
-		q.publishMsg(nats.Header{jetstream.MsgIDHeader: {id}}, make([]byte, 900_000))
-	}
-	proxy, js := q.connectByProxy()
-	proxy.SetLatency(700 * time.Millisecond) // for each pull, as 8 MB need at 100 Mbit/s
-	require.Equal(t, ids, q.runWithTwoRestarts(js, len(ids)))
-}
-
-// runWithTwoRestarts returns the order of the runs. The first process fetches all messages, and the second only three.
-func (q *queue) runWithTwoRestarts(js jetstream.JetStream, messages int) []string {
 	var ran testkit.List
 	group := func(*Delivery) string { return "customer" }
-	for _, fetched := range []int{messages, 3} {
-		ctx, stop := context.WithCancel(q.Context())
+	for _, fetched := range []int{10, 3} {
+		ctx, stop := context.WithCancel(t.Context())
 		r := &Receiver{Group: group, MaxUnsettled: fetched, Handle: func(_ context.Context, d *Delivery) error {
-			assert.Eventually(q, func() bool { return d.source.held.Load() >= int64(fetched) }, testkit.Patience, time.Millisecond)
+			assert.Eventually(t, func() bool { return d.source.held.Load() >= int64(fetched) }, testkit.Patience, time.Millisecond)
 			ran.Add(idOf(d))
 			stop()
 			return nil
 		}}
-		require.NoError(q, Run(ctx, js, q.name, consumerName, r, fetched))
+		require.NoError(t, Run(ctx, q.js, q.name, consumerName, r, fetched))
 	}
 	q.run(&Receiver{Group: group, Handle: record(&ran, nil)})
 	q.settled()
-	return ran.Items()
+	require.Equal(t, ids, ran.Items())
 }
 
 func TestTheOutcomePostponeIsWarnedOf(t *testing.T) {

@@ -26,6 +26,9 @@ type wrapperPuller struct {
 	maxBatch int // 0 until a fetch is late
 }
 
+// fit knows no sizes, since the Data of a wrapper's message may download or decrypt it.
+func (p *wrapperPuller) fit(count int) int { return count }
+
 func (p *wrapperPuller) pull(_ context.Context, req pullRequest, deliver func(jetstream.Msg)) error {
 	opts := []jetstream.FetchOpt{jetstream.FetchMaxWait(req.Expires)}
 	if req.Group != "" {

@@ -2,6 +2,7 @@ package idemnats
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -48,15 +49,28 @@ func TestRunFetchesNoMoreThanItsWorkersCanHandle(t *testing.T) {
 func TestAFetchIsLimitedByItsBytes(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t)
-	for range 8 + 9 {
+	s := q.source()
+	s.ordered = true
+	fetch := func(count, want int) []*Delivery {
+		require.NoError(t, s.pull(pullRequest{Batch: count, Expires: testkit.Patience}))
+		require.Equal(t, want, s.fetched.Len())
+		return s.fetched.Drain()
+	}
+	q.publishAll(make([]string, 8+20))
+	fetch(20, 8) // by max_payload
+	fetch(20, 20)
+
+	for range 2 + 9 + 9 {
 		q.publishMsg(nil, make([]byte, 900_000))
 	}
-	q.publishAll(make([]string, 9+50))
-	s := q.source()
-	for _, want := range []int{8, 9, 9, 50} { // by max_payload, twice by large messages, and then by small ones
-		require.NoError(t, s.pull(pullRequest{Batch: 50, Expires: testkit.Patience}))
-		require.Equal(t, want, len(s.fetched.Drain()))
+	large := slices.Concat(fetch(2, 2), fetch(20, 9), fetch(20, 9))
+	for _, d := range large {
+		require.NoError(t, confirm(t.Context(), s.conn, d.msg, wordNak))
 	}
+	s.ordered = false
+	fetch(10, 9)
+	s.ordered = true
+	fetch(10, 10) // in two requests, since a stop must find the redeliveries here to keep their order
 }
 
 // What comes to a fetch when Run is about to end doesn't have to wait for AckWait.

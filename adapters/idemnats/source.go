@@ -156,7 +156,7 @@ func (s *source) request(capacity idem.Capacity) pullRequest {
 	return req
 }
 
-// fetch buffers the messages of one pull request, and backs off if that fails. Whether a failure
+// fetch buffers the messages of one pull, and backs off if that fails. Whether a failure
 // is final is for the watcher to find out.
 func (s *source) fetch(req pullRequest) {
 	defer func() { s.idle <- struct{}{} }()
@@ -170,13 +170,29 @@ func (s *source) fetch(req pullRequest) {
 	}
 }
 
+// pull buffers up to req.Batch messages, or fewer if they are large.
+//
+// To keep an order, it takes all of that number while they are redeliveries, in several requests if need
+// be. If Run stopped now, those that are left on the server would overtake the older ones that it nacks.
 func (s *source) pull(req pullRequest) error {
+	for left := req.Batch; left > 0; left -= req.Batch {
+		req.Batch = s.puller.fit(left)
+		received, err := s.pullOnce(req)
+		if mustGoOn := s.ordered && s.redelivering && received == req.Batch; err != nil || !mustGoOn {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *source) pullOnce(req pullRequest) (received int, err error) {
 	if err := checkConnected(s.conn); err != nil {
-		return err
+		return 0, err
 	}
 	sent := time.Now()
 	s.redelivering = false
-	return s.puller.pull(s.stopCtx, req, func(msg jetstream.Msg) {
+	err = s.puller.pull(s.stopCtx, req, func(msg jetstream.Msg) {
+		received++
 		d := newDelivery(s, msg)
 		d.deadline.Start(s.extender, sent)
 		if d.Last() {
@@ -190,6 +206,7 @@ func (s *source) pull(req pullRequest) error {
 		s.requestCheck()
 		s.fetched.Push(d)
 	})
+	return received, err
 }
 
 // callContext returns the context of a call that the stop must not end.

@@ -94,13 +94,9 @@ func (s *source) parkRedeliveries() {
 	defer func() { s.idle <- struct{}{} }()
 	req := s.request(idem.Capacity{Workers: batch, Unsettled: batch})
 	req.Expires = min(req.Expires, wait)
-	// Large messages need several pulls for one batch, so the first batch may take half of the stop's time.
-	for start, limit := time.Now(), callTimeout/2; s.redelivering && time.Since(start) < limit; {
+	for start := time.Now(); s.redelivering && time.Since(start) < responseTime; {
 		if s.pull(req) != nil {
 			break // the naks report a broken connection
-		}
-		if s.fetched.Len() >= batch {
-			limit = responseTime
 		}
 	}
 	s.parked.Push(s.fetched.Drain()...)

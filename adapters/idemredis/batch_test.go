@@ -28,7 +28,7 @@ func TestAFetchIsLimitedByItsBytes(t *testing.T) {
 	for range 8 + 9 {
 		s.add("body", strings.Repeat("x", 900_000))
 	}
-	s.publish(adaptertest.IDs(9 + 50)...)
+	s.publish(adaptertest.IDs(9 + 18 + 37 + 50)...)
 	src := s.source(long)
 	var entries []string
 	fetch := func(want int) {
@@ -38,14 +38,14 @@ func TestAFetchIsLimitedByItsBytes(t *testing.T) {
 			entries = append(entries, d.msg.ID)
 		}
 	}
-	for _, want := range []int{8, 9, 9, 50} { // by a guess, twice by large entries, and then by small ones
+	for _, want := range []int{8, 9, 9, 18, 37, 50} { // by a guess, twice by large entries, and then by small ones
 		fetch(want)
 	}
 
 	read := entries
 	s.claimElsewhere()
 	entries, src.claimAt = nil, time.Time{}
-	for _, want := range []int{10, 50, 16} { // a claim goes by its own entries, although small ones came last
+	for _, want := range []int{10, 50, 50, 21} { // a claim goes by its own entries, although small ones came last
 		fetch(want)
 	}
 	require.Equal(t, read, entries)
