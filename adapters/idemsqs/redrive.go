@@ -32,8 +32,8 @@ func Redrive(ctx context.Context, client *sqs.Client, fromURL, toURL string) (mo
 // Redrive moves the others and returns that error. Any other error ends it at once.
 //
 // If a response of SQS is lost, its dead letters stay hidden for 200 seconds, in a FIFO queue with the
-// rest of their groups. Without IDs, Origin or Where, Redrive can't count them. So it logs a warning to
-// [log/slog.Default] if the SDK has had to repeat a request for dead letters.
+// rest of their groups. If that may have happened, Redrive logs a warning to [log/slog.Default], which
+// says when to look again.
 //
 // There is room for idem-first-id if the message has at most 8 attributes of its own, and is about
 // 300 bytes below the size limit. An id in an attribute or the body always stays the same.
@@ -78,7 +78,6 @@ func (r *redrive) run(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	defer r.scan.warnOfLostResponse(ctx)
 	defer func() { err = errors.Join(r.refusal, err, r.scan.release(ctx)) }()
 	for {
 		msgs, err := r.scan.next(ctx)
