@@ -172,8 +172,8 @@ func (s *source) fetch(req pullRequest) {
 
 // pull buffers up to req.Batch messages, or fewer if they are large.
 //
-// To keep an order, it takes all of that number while they are redeliveries, in several requests if need
-// be. If Run stopped now, those that are left on the server would overtake the older ones that it nacks.
+// If the Receiver keeps an order, pull asks for the rest of that number for as long as it gets redeliveries.
+// Otherwise a stop could leave redeliveries on the server, and they would overtake the older messages that it nacks.
 func (s *source) pull(req pullRequest) error {
 	for left := req.Batch; left > 0; left -= req.Batch {
 		req.Batch = s.puller.fit(left)
