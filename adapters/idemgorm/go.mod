@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20270103001855-8ded2aac2383
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270102110159-63fbffa6f4ec
+	github.com/idem-go/idem v0.0.0-20270103004638-bc7e7e081ee0
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270103002000-b66afa22528a
 	gorm.io/gorm v1.31.2
 )
 
