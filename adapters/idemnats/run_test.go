@@ -56,21 +56,22 @@ func TestAFetchIsLimitedByItsBytes(t *testing.T) {
 		require.Equal(t, want, s.fetched.Len())
 		return s.fetched.Drain()
 	}
-	q.publishAll(make([]string, 8+20))
-	fetch(20, 8) // by max_payload
-	fetch(20, 20)
-
-	for range 2 + 9 + 9 {
+	for range 8 + 9 + 9 + 2 {
 		q.publishMsg(nil, make([]byte, 900_000))
 	}
-	large := slices.Concat(fetch(2, 2), fetch(20, 9), fetch(20, 9))
+	large := slices.Concat(fetch(50, 8), fetch(50, 9), fetch(50, 9), fetch(2, 2)) // the first goes by max_payload
 	for _, d := range large {
 		require.NoError(t, confirm(t.Context(), s.conn, d.msg, wordNak))
 	}
 	s.ordered = false
-	fetch(10, 9)
+	fetch(50, 9)
 	s.ordered = true
-	fetch(10, 10) // in two requests, since a stop must find the redeliveries here to keep their order
+	fetch(19, 19) // in three requests, since a stop must find the redeliveries here to keep their order
+
+	q = newQueue(t)
+	s = q.source()
+	q.publishAll(make([]string, 50))
+	fetch(50, 50) // small messages fill even the first fetch
 }
 
 // What comes to a fetch when Run is about to end doesn't have to wait for AckWait.

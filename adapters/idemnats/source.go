@@ -171,18 +171,22 @@ func (s *source) fetch(req pullRequest) {
 }
 
 // pull buffers up to req.Batch messages, or fewer if they are large.
-//
-// If the Receiver keeps an order, pull asks for the rest of that number for as long as it gets redeliveries.
-// Otherwise a stop could leave redeliveries on the server, and they would overtake the older messages that it nacks.
 func (s *source) pull(req pullRequest) error {
-	for left := req.Batch; left > 0; left -= req.Batch {
+	for left := req.Batch; ; {
 		req.Batch = s.puller.fit(left)
 		received, err := s.pullOnce(req)
-		if mustGoOn := s.ordered && s.redelivering && received == req.Batch; err != nil || !mustGoOn {
+		left -= received
+		switch {
+		case err != nil, received < req.Batch, left <= 0:
 			return err
+		case s.ordered && s.redelivering:
+			// Go on, or a stop could leave redeliveries on the server. They would overtake the older messages that it nacks.
+		case s.puller.fit(left) == left:
+			// Go on, since the rest fits into one request. Otherwise small messages would start slowly.
+		default:
+			return nil
 		}
 	}
-	return nil
 }
 
 func (s *source) pullOnce(req pullRequest) (received int, err error) {
