@@ -4,7 +4,7 @@ go 1.24.0
 
 require (
 	github.com/idem-go/idem v0.0.0-20270103004638-bc7e7e081ee0
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270103002000-b66afa22528a
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270103005228-971afe229613
 	gorm.io/gorm v1.31.2
 )
 
