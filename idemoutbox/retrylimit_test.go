@@ -259,15 +259,14 @@ func TestANewFailureIsRetriedSoonBesideADestinationThatHangs(t *testing.T) {
 }
 
 // Any message of a backlog may be a good one, however often it has failed. A scan takes 10 seconds a page.
-// A message waits for the small batches and for up to two scans, since one may pass it during its backoff.
-// A message that starves waits for over ten minutes.
+// If it has few pages, it may pass a message during its backoff, which then waits for a second scan.
 func TestSmallBatchesStarveNoMessageOfABacklog(t *testing.T) {
 	for name, c := range map[string]struct {
 		batchSize, pages int
 		within           time.Duration
 	}{
 		"three pages":                     {batchSize, 3, (90 + 2*30) * time.Second},
-		"a scan as long as the two turns": {10, 18, (180 + 2*180) * time.Second},
+		"a scan as long as the two turns": {10, 18, (180 + 180) * time.Second},
 	} {
 		simulateBacklog(t, name, func(t *testing.T, b *backlog) {
 			b.enqueue("hanging", c.pages*c.batchSize, 0)
