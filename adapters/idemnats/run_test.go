@@ -74,6 +74,19 @@ func TestAFetchIsLimitedByItsBytes(t *testing.T) {
 	fetch(50, 50) // small messages fill even the first fetch
 }
 
+// A second request could outlast stoppedDelay, and fetch what this consumer has requeued at the stop.
+func TestAFetchMakesNoFurtherRequestAfterTheStop(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t)
+	q.publishAll(make([]string, 16))
+	s := q.source()
+	stopCtx, stop := context.WithCancel(t.Context())
+	s.stopCtx = stopCtx
+	stop()
+	require.NoError(t, s.pull(pullRequest{Batch: 16, Expires: testkit.Patience}))
+	require.Equal(t, 8, s.fetched.Len(), "the first request goes by max_payload")
+}
+
 // What comes to a fetch when Run is about to end doesn't have to wait for AckWait.
 func TestRunGivesBackWhatItHasFetched(t *testing.T) {
 	t.Parallel()

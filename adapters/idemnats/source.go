@@ -181,6 +181,8 @@ func (s *source) pull(req pullRequest) error {
 			return err
 		case s.ordered && s.redelivering:
 			// Go on, or a stop could leave redeliveries on the server. They would overtake the older messages that it nacks.
+		case s.stopCtx.Err() != nil:
+			return nil // another request could outlast stoppedDelay, and use up a delivery of what the stop has requeued
 		case s.puller.fit(left) == left:
 			// Go on, since the rest fits into one request. Otherwise small messages would start slowly.
 		default:
