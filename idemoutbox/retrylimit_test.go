@@ -259,18 +259,18 @@ func TestANewFailureIsRetriedSoonBesideADestinationThatHangs(t *testing.T) {
 }
 
 // Any message of a backlog may be a good one, however often it has failed. A scan takes 10 seconds a page.
-// If it has few pages, it may pass a message during its backoff, which then waits for a second scan.
+// The 90 seconds are those of Relay's godoc, and hold only for the default PollInterval.
 func TestSmallBatchesStarveNoMessageOfABacklog(t *testing.T) {
 	for name, c := range map[string]struct {
 		batchSize, pages int
-		within           time.Duration
+		poll, within     time.Duration
 	}{
-		"three pages":                     {batchSize, 3, (90 + 2*30) * time.Second},
-		"a scan as long as the two turns": {10, 18, (180 + 180) * time.Second},
+		"three pages":                     {batchSize, 3, 0, (30 + 90) * time.Second},
+		"a scan as long as the two turns": {10, 18, rarePolls, (180 + 180) * time.Second},
 	} {
 		simulateBacklog(t, name, func(t *testing.T, b *backlog) {
 			b.enqueue("hanging", c.pages*c.batchSize, 0)
-			b.start(idemoutbox.Relay{BatchSize: c.batchSize, PollInterval: rarePolls, Publisher: idemoutbox.PublisherFunc(b.partialOutage)})
+			b.start(idemoutbox.Relay{BatchSize: c.batchSize, PollInterval: c.poll, Publisher: idemoutbox.PublisherFunc(b.partialOutage)})
 			time.Sleep(15 * time.Minute)
 			for key := range c.pages * c.batchSize {
 				require.Less(t, b.longestWait(fmt.Sprint("hanging ", key)), c.within)
