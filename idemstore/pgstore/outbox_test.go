@@ -3,6 +3,7 @@ package pgstore
 import (
 	"context"
 	"fmt"
+	"math"
 	"testing"
 	"time"
 
@@ -174,6 +175,22 @@ func (s *outboxStatements) TraceQueryStart(ctx context.Context, _ *pgx.Conn, dat
 
 func (*outboxStatements) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
 
+// requireFewRows fetches a page of want messages, and checks that no step of its plans reads 100 rows.
+func (s *outboxStatements) requireFewRows(t *testing.T, store *Store, outbox *Outbox, scan idemoutbox.Scan, want int) {
+	t.Helper()
+	*s, scan.MaxBytes = nil, 1<<20
+	page, err := outbox.Fetch(t.Context(), scan)
+	require.NoError(t, err)
+	require.Len(t, page.Records, want)
+	require.NotEmpty(t, *s)
+	for _, statement := range *s {
+		var plan string
+		require.NoError(t, store.pool.QueryRow(t.Context(), "EXPLAIN (ANALYZE, FORMAT YAML) "+statement.SQL, statement.Args...).Scan(&plan))
+		require.NotRegexp(t, `(Actual Rows|Rows Removed by Filter): \d{3}`, plan, statement.SQL)
+		require.NotContains(t, plan, "JIT:", "a costly estimate makes the server compile each fetch")
+	}
+}
+
 func TestOutboxReadsARunNotTheBacklog(t *testing.T) {
 	testkit.Long(t)
 	t.Parallel()
@@ -181,18 +198,60 @@ func TestOutboxReadsARunNotTheBacklog(t *testing.T) {
 	store, outbox := newOutboxStore(t, func(c *pgxpool.Config) { c.ConnConfig.Tracer = &sent })
 	enqueueKeys(t, store.pool, outbox, 5000, 1)
 	enqueueKeys(t, store.pool, outbox, 5000, 2)
-	for _, statistics := range []string{"missing", "fresh"} {
-		sent = nil
-		page, err := outbox.Fetch(t.Context(), idemoutbox.Scan{Limit: 100, MaxBytes: 1 << 20, Focus: &idemoutbox.Focus{Keys: []string{"0", "1"}, Depth: 5}})
-		require.NoError(t, err)
-		require.Len(t, page.Records, 10)
-		for _, statement := range sent {
-			var plan string
-			require.NoError(t, store.pool.QueryRow(t.Context(), "EXPLAIN (ANALYZE, FORMAT YAML) "+statement.SQL, statement.Args...).Scan(&plan))
-			require.NotRegexp(t, `(Actual Rows|Rows Removed by Filter): \d{3}`, plan, "with %s statistics", statistics)
-		}
-		_, err = store.pool.Exec(t.Context(), "ANALYZE "+store.schema+".idem_outbox")
-		require.NoError(t, err)
+	runs := idemoutbox.Scan{Limit: 100, Focus: &idemoutbox.Focus{Keys: []string{"0", "1"}, Depth: 5}}
+	sent.requireFewRows(t, store, outbox, runs, 10)
+	_, err := store.pool.Exec(t.Context(), "ANALYZE "+store.schema+".idem_outbox")
+	require.NoError(t, err)
+	sent.requireFewRows(t, store, outbox, runs, 10)
+}
+
+// The statistics are from before the burst. Half of the burst has the busy keys 0 and 1, and the rest has a key each.
+func TestOutboxReadsAPageOfABurst(t *testing.T) {
+	t.Parallel()
+	large := testkit.ByTier(10_000, 10_000, 300_000)
+	for name, c := range map[string]struct {
+		earlier, keys int    // the messages before the burst
+		state         string // of the first message of each key but the busy ones
+		emptied       bool   // the last ANALYZE has found no rows
+		burst         int
+		wantRetries   int
+	}{
+		"emptied":            {earlier: 5000, keys: 5000, state: "pending", emptied: true, burst: large},
+		"emptied of retries": {earlier: 5000, keys: 5000, state: "retrying", emptied: true, burst: large, wantRetries: 2},
+		"emptied of parked":  {earlier: 5000, keys: 5000, state: "parked", emptied: true, burst: 10_000},
+		"one blocked key":    {earlier: 25, keys: 1, state: "parked", burst: 2000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var sent outboxStatements
+			store, outbox := newOutboxStore(t, pgtest.MaxConns(1), func(c *pgxpool.Config) { c.ConnConfig.Tracer = &sent })
+			exec := func(text string, args ...any) {
+				_, err := store.pool.Exec(t.Context(), fmt.Sprintf(text, store.schema+".idem_outbox"), args...)
+				require.NoError(t, err)
+			}
+			enqueue := func(messages, keys int) {
+				enqueueKeys(t, store.pool, outbox, messages, keys)
+				exec("UPDATE %[1]s SET state = $1, retry_at = now() WHERE seq < (SELECT min(seq) FROM %[1]s) + $2", c.state, keys)
+			}
+			exec("ALTER TABLE %s SET (autovacuum_enabled = false)")
+			enqueue(c.earlier, c.keys)
+			exec("ANALYZE %s")
+			exec("DELETE FROM %s")
+			if c.emptied {
+				exec("VACUUM ANALYZE %s")
+			}
+			enqueue(c.burst/2, c.burst/2)
+			exec("DELETE FROM %s WHERE msg_key IN ('0', '1')") // the busy keys aren't blocked
+			enqueueKeys(t, store.pool, outbox, c.burst/2, 2)
+
+			runs := idemoutbox.Scan{After: math.MaxInt64, Limit: 10, Focus: &idemoutbox.Focus{Keys: []string{"0", "1"}, Depth: 5}}
+			for _, cost := range []string{"4", "1.1"} { // the default, and the usual one for SSDs
+				_, err := store.pool.Exec(t.Context(), "SET random_page_cost = "+cost)
+				require.NoError(t, err)
+				sent.requireFewRows(t, store, outbox, idemoutbox.Scan{Limit: 2}, 2)
+				sent.requireFewRows(t, store, outbox, idemoutbox.Scan{Limit: 2, Retries: true}, c.wantRetries)
+				sent.requireFewRows(t, store, outbox, runs, 10)
+			}
+		})
 	}
 }
 

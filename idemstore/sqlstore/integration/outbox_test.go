@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
+	"modernc.org/sqlite"
 
 	"github.com/idem-go/idem/idemoutbox"
 	"github.com/idem-go/idem/idemstore"
@@ -143,6 +144,34 @@ func TestOutboxOnMySQLReadsAPageNotTheBacklog(t *testing.T) {
 		require.Len(t, fetch(t, outbox, run).Records, 2*min(3, len(msgs)/keys))
 		require.Less(t, reads()-before, 150, "runs among %d keys", keys)
 	}
+}
+
+func TestOutboxOnSQLiteSeeksAfterStatisticsOfOneRow(t *testing.T) {
+	t.Parallel()
+	ctx, db := t.Context(), openSQLite(t)
+	db.SetMaxOpenConns(1) // the counter is the connection's
+	outbox := migratedOutbox(t, db, SQLite)
+	msgs := make([]idemoutbox.Message, 1000)
+	for i := range msgs {
+		msgs[i] = idemoutbox.Message{Topic: "t", Key: fmt.Sprint(i), Body: make([]byte, 1000)}
+	}
+	commitMessages(t, db, outbox, msgs[0])
+	require.NoError(t, execScript(ctx, db, "ANALYZE"))
+	commitMessages(t, db, outbox, msgs[1:]...)
+
+	pagesRead := func() (pages int) {
+		conn, err := db.Conn(ctx)
+		require.NoError(t, err)
+		defer conn.Close()
+		require.NoError(t, conn.Raw(func(driverConn any) (err error) {
+			pages, _, err = driverConn.(sqlite.DBStatus).Status(sqlite.DBStatusCacheHit, false)
+			return err
+		}))
+		return pages
+	}
+	before := pagesRead()
+	require.Len(t, fetch(t, outbox, idemoutbox.Scan{Limit: 100, MaxBytes: 1 << 20}).Records, 100)
+	require.Less(t, pagesRead()-before, 2000, "the table has over 300 pages")
 }
 
 func TestOutboxLeaseIsFreeAfterTheClockIsSetBack(t *testing.T) {
