@@ -188,8 +188,14 @@ func TestAPageCostsTheSameBesideALargeBacklog(t *testing.T) {
 			}
 			a.commitEvents(all...)
 			require.NoError(t, a.db.RunCommand(ctx, bson.M{"profile": 2}).Err())
-			require.Len(t, a.fetch(idemoutbox.Scan{Limit: 100, MaxBytes: 1 << 20, Focus: &idemoutbox.Focus{Keys: all[:16], Depth: 10}}), 100)
+			page := a.fetch(idemoutbox.Scan{Limit: 200, MaxBytes: 1 << 20, Focus: &idemoutbox.Focus{Keys: all[:16], Depth: 20}})
+			require.Len(t, page, 200)
 			require.Empty(t, a.fetch(idemoutbox.Scan{Limit: 100, MaxBytes: 1 << 20, Retries: true}))
+			var seqs []int64
+			for _, rec := range page {
+				seqs = append(seqs, rec.Seq)
+			}
+			require.NoError(t, a.outbox.Delete(ctx, seqs))
 			cursor, err := a.db.Collection("system.profile").Find(ctx, bson.M{"ns": a.db.Name() + ".idem_outbox"})
 			require.NoError(t, err)
 			var profile []struct{ KeysExamined, DocsExamined int }
