@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+	"unsafe"
 
 	"github.com/benbjohnson/clock"
 	"github.com/stretchr/testify/require"
@@ -708,6 +709,18 @@ func TestAConsumerThatReconnectsGetsItsGuardBack(t *testing.T) {
 	require.ErrorContains(t, err, "not window 1m0s")
 	_, err = guards.Get("")
 	require.ErrorIs(t, err, idem.ErrInvalidOption)
+}
+
+// Fiber reuses the bytes of a request's strings.
+func TestGuardsCopyTheNameOfAQueue(t *testing.T) {
+	var guards idem.Guards
+	name := []byte("shop-a")
+	first, err := guards.Get(unsafe.String(&name[0], len(name)))
+	require.NoError(t, err)
+	copy(name, "shop-b")
+	again, err := guards.Get("shop-a")
+	require.NoError(t, err)
+	require.Same(t, first, again)
 }
 
 func TestConcurrentCallsForANewQueueGetOneGuard(t *testing.T) {
