@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20270103004638-bc7e7e081ee0
+	github.com/idem-go/idem v0.0.0-20270103104544-3cd587073c30
 	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270103005228-971afe229613
 	gorm.io/gorm v1.31.2
 )
