@@ -144,6 +144,20 @@ func TestOutboxCachesNoPlanOfAnIdleTable(t *testing.T) {
 	require.GreaterOrEqual(t, custom, 40)
 }
 
+// A parallel plan runs its subqueries before it starts, even the endless one that only has to look costly.
+func TestOutboxFetchesRetriesWithAForcedGenericPlan(t *testing.T) {
+	t.Parallel()
+	store, outbox := newOutboxStore(t, pgtest.MaxConns(1))
+	enqueueKeys(t, store.pool, outbox, 1000, 1000)
+	_, err := store.pool.Exec(t.Context(), fmt.Sprintf(`UPDATE %[1]s SET state = 'retrying', retry_at = now(); ANALYZE %[1]s;
+		SET plan_cache_mode = force_generic_plan; SET jit = off; SET temp_file_limit = 0;
+		SET min_parallel_table_scan_size = 0; SET min_parallel_index_scan_size = 0`, store.schema+".idem_outbox"))
+	require.NoError(t, err)
+	page, err := outbox.Fetch(t.Context(), idemoutbox.Scan{Limit: 10, MaxBytes: 1 << 20, Retries: true})
+	require.NoError(t, err)
+	require.Len(t, page.Records, 10)
+}
+
 // With the statistics of an emptied table, reading a whole index looks as cheap as a lookup.
 func TestOutboxDeletesByPrimaryKeyAfterAVacuum(t *testing.T) {
 	testkit.Long(t)
