@@ -4,7 +4,7 @@ go 1.24.0
 
 require (
 	github.com/gofiber/fiber/v2 v2.52.16
-	github.com/idem-go/idem v0.0.0-20270103113449-956b4ccfdb30
+	github.com/idem-go/idem v0.0.0-20270103160733-8120397976a6
 	github.com/stretchr/testify v1.12.1
 	github.com/valyala/fasthttp v1.51.0
 )

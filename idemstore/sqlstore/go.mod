@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20270103113449-956b4ccfdb30
+require github.com/idem-go/idem v0.0.0-20270103160733-8120397976a6
