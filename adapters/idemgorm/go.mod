@@ -3,8 +3,8 @@ module github.com/idem-go/idem/adapters/idemgorm
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20270103160733-8120397976a6
-	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270103113458-a0606f368f93
+	github.com/idem-go/idem v0.0.0-20270103161855-23212160cff2
+	github.com/idem-go/idem/idemstore/sqlstore v0.0.0-20270103160756-cdca7da6b8b9
 	gorm.io/gorm v1.31.2
 )
 

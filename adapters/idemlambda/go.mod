@@ -4,7 +4,7 @@ go 1.26
 
 require (
 	github.com/aws/aws-lambda-go v1.55.1
-	github.com/idem-go/idem v0.0.0-20270103160733-8120397976a6
+	github.com/idem-go/idem v0.0.0-20270103161855-23212160cff2
 	github.com/stretchr/testify v1.12.1
 )
 

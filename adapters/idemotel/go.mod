@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemotel
 go 1.24.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20270103160733-8120397976a6
+	github.com/idem-go/idem v0.0.0-20270103161855-23212160cff2
 	github.com/prometheus/client_golang v1.23.2
 	github.com/stretchr/testify v1.12.1
 	go.opentelemetry.io/otel v1.41.0

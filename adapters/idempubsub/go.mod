@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	cloud.google.com/go/pubsub/v2 v2.9.0
 	github.com/googleapis/gax-go/v2 v2.27.0
-	github.com/idem-go/idem v0.0.0-20270103160733-8120397976a6
+	github.com/idem-go/idem v0.0.0-20270103161855-23212160cff2
 	github.com/stretchr/testify v1.12.1
 	golang.org/x/sync v0.24.0
 	google.golang.org/api v0.304.0

@@ -3,7 +3,7 @@ module github.com/idem-go/idem/adapters/idemredis
 go 1.26.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20270103160733-8120397976a6
+	github.com/idem-go/idem v0.0.0-20270103161855-23212160cff2
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/stretchr/testify v1.12.1
 )

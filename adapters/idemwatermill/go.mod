@@ -5,7 +5,7 @@ go 1.24.0
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.1
 	github.com/ThreeDotsLabs/watermill-amqp/v3 v3.0.2
-	github.com/idem-go/idem v0.0.0-20270103160733-8120397976a6
+	github.com/idem-go/idem v0.0.0-20270103161855-23212160cff2
 	github.com/rabbitmq/amqp091-go v1.10.0
 	github.com/stretchr/testify v1.12.1
 )

@@ -3,7 +3,7 @@ module github.com/idem-go/idem/idemstore/pgstore
 go 1.25.0
 
 require (
-	github.com/idem-go/idem v0.0.0-20270103160733-8120397976a6
+	github.com/idem-go/idem v0.0.0-20270103161855-23212160cff2
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/stretchr/testify v1.12.1
 	golang.org/x/sync v0.22.0

@@ -4,4 +4,4 @@ go 1.24.0
 
 replace github.com/idem-go/idem => ../..
 
-require github.com/idem-go/idem v0.0.0-20270103160733-8120397976a6
+require github.com/idem-go/idem v0.0.0-20270103161855-23212160cff2
